@@ -1,4 +1,4 @@
-//! API of one member: its service, and what only HTTP handlers use.
+//! The API of one member: the service, and the state that only HTTP handlers use.
 
 use std::ops::Deref;
 use std::sync::Arc;

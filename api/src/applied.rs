@@ -1,5 +1,5 @@
-//! Versions of the replicated state that members exchange, so that clients read their own writes: what another member
-//! did for a client must be visible on the member that the client talks to.
+//! Versions of the replicated state that members exchange, so that clients read their own writes: a change that another
+//! member made for a client must be visible on the member that the client is connected to.
 //!
 //! ```text
 //!  client -- PATCH --> this member -- PATCH, asks for the version --> leader, or owner of the instance
@@ -17,8 +17,9 @@ use http::{HeaderMap, HeaderValue};
 pub(crate) const APPLIED: &str = "x-basalt-applied";
 /// Header of a forwarded request, with the version that its sender has applied.
 pub(crate) const SEEN: &str = "x-basalt-seen";
-/// Time that a forwarded request waits for that version. Guests must stay accessible on a member that cannot write its log.
-const SEEN_LIMIT: Duration = Duration::from_secs(2);
+/// Time that a forwarded request waits for the version in `SEEN`. It is short, because guests must stay accessible on a
+/// member that cannot write its log.
+const SEEN_TIMEOUT: Duration = Duration::from_secs(2);
 /// Time that this member may take to apply a version. The change is made in any case, so the client is answered even if
 /// this member takes longer.
 pub(crate) const LIMIT: Duration = Duration::from_secs(5);
@@ -32,10 +33,12 @@ fn parse(value: &HeaderValue) -> Option<Version> {
     value.to_str().ok()?.parse().ok().map(Version)
 }
 
-/// Waits until this member has applied what the sender of a forwarded request had, unless it has no quorum.
+/// Waits until this member has applied the version in the `SEEN` header. Does not wait without a quorum.
 pub(crate) async fn catch_up_with_sender(cluster: &dyn Cluster, headers: &HeaderMap) {
-    if let Some(version) = headers.get(SEEN).and_then(parse).filter(|_| !cluster.standing().stale) {
-        reached(cluster, version, SEEN_LIMIT).await;
+    if let Some(version) = headers.get(SEEN).and_then(parse)
+        && !cluster.standing().stale
+    {
+        reached(cluster, version, SEEN_TIMEOUT).await;
     }
 }
 
@@ -50,7 +53,7 @@ pub(crate) async fn reached(cluster: &dyn Cluster, version: Version, limit: Dura
     tokio::time::timeout(limit, caught_up).await.is_ok()
 }
 
-/// Waits until this member has applied what another member had applied when it responded.
+/// Waits until this member has applied `version`, which another member reported with its response.
 pub(crate) async fn catch_up(cluster: &dyn Cluster, version: Version) {
     if !reached(cluster, version, LIMIT).await {
         tracing::warn!("a change made through another member is not visible here yet");

@@ -4,8 +4,8 @@
 //!  request -> record ---------------------------------------------------> response -> Log
 //!               '-> router::admit (identified) -> throttle -> handler -'
 //! ```
-//! Only the member that the client has reached records a request. The one that it is forwarded to records the end of its
-//! operation.
+//! Only the member that the client is connected to records a request. If the request is forwarded, the receiving member
+//! records the end of its operation.
 
 mod attempt;
 mod before;
@@ -31,27 +31,27 @@ use crate::route::{Need, Parameter, Route, Verb, is_file};
 use attempt::Attempt;
 use describe::Outcome;
 
-/// Who has logged in, or has tried to.
+/// The identity and result of a login attempt.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Login {
     /// `METHOD/ID`; empty if unknown.
     pub(crate) identity: String,
     pub(crate) method: &'static str,
-    /// Why it failed, if the status of the response does not say so.
+    /// Reason for the failure, if the status of the response does not indicate one.
     pub(crate) failure: Option<String>,
 }
 
-/// Marks a response, also an error, as that to a login.
+/// Marks a response, successful or not, as the result of a login attempt.
 pub(crate) fn login(reply: Reply, login: Login) -> Reply {
     let mut response = reply::or_error(reply);
     response.extensions_mut().insert(login);
     Ok(response)
 }
 
-/// What the route table says about a request.
+/// The properties of a route that determine how its requests are recorded.
 #[derive(Debug, Clone, Copy, Default)]
-struct Facts {
-    /// Whether it is recorded even if it succeeds.
+struct RouteFacts {
+    /// Whether successful requests are recorded. Refused requests always are.
     is_recorded: bool,
     in_project: bool,
     takes_json: bool,
@@ -64,20 +64,20 @@ struct Facts {
 #[derive(Debug)]
 pub(crate) struct Recorder {
     api: Arc<Api>,
-    routes: BTreeMap<String, BTreeMap<Verb, Facts>>,
+    routes: BTreeMap<String, BTreeMap<Verb, RouteFacts>>,
 }
 
 impl Recorder {
     pub(crate) fn new(api: &Arc<Api>, table: &[Route]) -> Arc<Self> {
         let collections: Vec<&str> =
             table.iter().filter_map(|route| Some(route.path.strip_suffix('}')?.rsplit_once("/{")?.0)).collect();
-        let mut routes = BTreeMap::<String, BTreeMap<Verb, Facts>>::new();
+        let mut routes = BTreeMap::<String, BTreeMap<Verb, RouteFacts>>::new();
         for route in table {
             let verb = route.description.verb;
             let need = route.rules.need;
-            // Plans are posted, but only need the right to look.
+            // A POST that only computes a plan needs only read access, and is not a change.
             let changes = verb != Verb::Get && !matches!(need, Need::View | Need::Inspect);
-            let facts = Facts {
+            let facts = RouteFacts {
                 is_recorded: changes || matches!(need, Need::Console | Need::Guest | Need::Cluster),
                 in_project: route.description.parameters.contains(&Parameter::Project),
                 takes_json: route.description.bodies.iter().any(|(_, shape)| shape.is_some()),
@@ -89,7 +89,7 @@ impl Recorder {
         Arc::new(Recorder { api: api.clone(), routes })
     }
 
-    fn facts(&self, request: &Request) -> Option<Facts> {
+    fn facts(&self, request: &Request) -> Option<RouteFacts> {
         let verb = match *request.method() {
             Method::GET | Method::HEAD => Verb::Get,
             Method::PUT => Verb::Put,
@@ -129,7 +129,7 @@ impl Drop for Pending<'_> {
     }
 }
 
-/// The layer.
+/// Middleware that runs a request and records it in the audit log.
 pub(crate) async fn record(State(recorder): State<Arc<Recorder>>, mut request: Request, next: Next) -> Response {
     let facts = recorder.facts(&request).unwrap_or_default();
     let attempt = Arc::new(Attempt::of(&request, facts));

@@ -3,8 +3,8 @@
 //! ```text
 //!  listener --Origin--> identify --Identity--> Access of the route --> handler --> project checks
 //! ```
-//! Callers on the unix socket are root. Over TLS, one credential counts: a bearer token, else a login, else the client
-//! certificate. A browser adds the last two by itself, so they are ignored if a page of another origin made the request.
+//! Callers on the unix socket are root. Over TLS, only one credential is used: a bearer token, else a login, else the
+//! client certificate. A browser sends the last two automatically, so they are ignored in cross-origin requests.
 //!
 //! A request forwarded by another member includes the identity that this member established, in `FORWARDED`. The header
 //! is honoured only on the cluster listener, which accepts only members.
@@ -51,7 +51,7 @@ fn tls(certificate: Option<&Arc<PeerCertificate>>, remote: SocketAddr, view: &St
     let known = certificate.and_then(|c| view.certificates.get(&c.fingerprint));
     // Checked with every request: a certificate may expire while the cluster still trusts it.
     let valid = certificate.is_some_and(|c| check_certificate(&c.der).is_ok());
-    let access = granted(known.filter(|_| valid));
+    let access = granted(if valid { known } else { None });
     let username = certificate.map(|c| c.fingerprint.to_string()).unwrap_or_default();
     Identity {
         certificate: certificate.cloned(),
@@ -70,9 +70,9 @@ pub(crate) async fn identify(api: &Api, request: &Parts, access: Access) -> Resu
         if let Some(token) = bearer_token(headers) {
             return Box::pin(bearer(api, token, *remote)).await;
         }
-        let stranger = || tls(None, *remote, &api.latest());
+        let untrusted = || tls(None, *remote, &api.latest());
         if browser::is_foreign(headers, &api.latest()) {
-            return Ok(stranger());
+            return Ok(untrusted());
         }
         if let Some(presented) = browser::presented(request) {
             let found = Box::pin(async {
@@ -80,13 +80,13 @@ pub(crate) async fn identify(api: &Api, request: &Parts, access: Access) -> Resu
                 if_enabled(api, who, login::ended)
             });
             // A page whose login has ended must be able to start another.
-            return found.await.or_else(|error| if access == Access::Public { Ok(stranger()) } else { Err(error) });
+            return found.await.or_else(|error| if access == Access::Public { Ok(untrusted()) } else { Err(error) });
         }
     }
     of_connection(origin, headers, &api.latest())
 }
 
-/// Returns the token of the request, which is empty before a stock client has one. Other schemes are left to proxies.
+/// Returns the bearer token. LXD and Incus clients send an empty one before they log in. Other schemes are ignored.
 fn bearer_token(headers: &HeaderMap) -> Option<&str> {
     let value = headers.get(AUTHORIZATION)?.to_str().ok()?;
     let (scheme, token) = value.split_once(' ').unwrap_or((value, ""));
@@ -147,8 +147,8 @@ mod tests {
         let remote = "127.0.0.1:1".parse().unwrap();
         let outside = Origin::Tls { certificate: None, remote };
         assert!(!of_connection(Some(&outside), &headers, &view).unwrap().trusted());
-        let stranger = Origin::Cluster { certificate: Arc::new(PeerCertificate::new(b"x")), remote };
-        assert!(of_connection(Some(&stranger), &headers, &view).is_err());
+        let untrusted = Origin::Cluster { certificate: Arc::new(PeerCertificate::new(b"x")), remote };
+        assert!(of_connection(Some(&untrusted), &headers, &view).is_err());
         assert!(of_connection(None, &headers, &view).is_err());
     }
 }

@@ -16,7 +16,7 @@ use crate::lenient_json;
 /// Largest JSON body, in bytes.
 pub(crate) const MAX_JSON: usize = 1 << 20;
 /// Most bytes of an oversized body that are read and discarded before the request is refused.
-const MAX_DROPPED: usize = 256 << 20;
+const MAX_DISCARDED: usize = 256 << 20;
 /// Time that a JSON body may take to arrive.
 pub(crate) const BODY_DEADLINE: Duration = Duration::from_secs(30);
 
@@ -40,7 +40,7 @@ pub(crate) async fn read_bytes(body: Body, limit: usize) -> Result<Vec<u8>, Erro
             match read {
                 _ if read <= limit => bytes.extend_from_slice(&chunk),
                 // Read and discard the rest: closing on a client that is still sending would lose our response.
-                _ if read <= MAX_DROPPED => bytes = Vec::new(),
+                _ if read <= MAX_DISCARDED => bytes = Vec::new(),
                 _ => break,
             }
         }
@@ -56,12 +56,12 @@ pub(crate) async fn discard(body: &mut BodyDataStream) {
         let mut read = 0usize;
         while let Some(Ok(chunk)) = body.next().await {
             read = read.saturating_add(chunk.len());
-            if read > MAX_DROPPED {
+            if read > MAX_DISCARDED {
                 return;
             }
         }
     };
-    // The response says what matters, whether or not the client gets it.
+    // After a timeout the response is sent anyway, although the client may not receive it.
     let _ = tokio::time::timeout(BODY_DEADLINE, all).await;
 }
 
@@ -86,7 +86,7 @@ pub(crate) fn parse_json<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, Error> 
     })
 }
 
-/// What a value must be, from an error of serde such as "invalid type: integer `1`, expected a string".
+/// Rewrites a serde error such as "invalid type: integer `1`, expected a string" as "must be text, in quotes".
 fn in_plain_words(error: &str) -> String {
     let Some((_, expected)) = error.rsplit_once("expected ") else { return error.to_owned() };
     let wanted = match expected {

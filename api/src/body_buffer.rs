@@ -22,7 +22,7 @@ use crate::error::Error;
 
 /// Largest body that is read up front, in bytes. Callers that are not trusted may send no more: a certificate and a
 /// token fit.
-pub(crate) const SMALL: usize = 16 * 1024;
+pub(crate) const MAX_SMALL_BODY: usize = 16 * 1024;
 /// Total size of larger bodies in memory, in bytes. Small ones are bounded by the number of connections.
 const CAPACITY: usize = 64 << 20;
 
@@ -31,11 +31,11 @@ const CAPACITY: usize = 64 << 20;
 /// # Errors
 /// The body does not arrive in time, or ends early.
 pub(crate) async fn whole(request: Request) -> Result<Request, Error> {
-    if announced(&request).is_none_or(|size| size == 0 || size > SMALL) {
+    if announced(&request).is_none_or(|size| size == 0 || size > MAX_SMALL_BODY) {
         return Ok(request);
     }
     let (head, body) = request.into_parts();
-    let bytes = tokio::time::timeout(BODY_DEADLINE, to_bytes(body, SMALL)).await;
+    let bytes = tokio::time::timeout(BODY_DEADLINE, to_bytes(body, MAX_SMALL_BODY)).await;
     let bytes = bytes.map_err(|_| Error::Timeout)?.map_err(|_| Error::invalid("body", "ended early"))?;
     Ok(Request::from_parts(head, Body::from(bytes)))
 }
@@ -70,13 +70,13 @@ impl Bodies {
         request: Request,
     ) -> Result<(Request, Option<OwnedSemaphorePermit>), Error> {
         let announced = announced(&request);
-        if announced.is_some_and(|size| size <= SMALL) {
+        if announced.is_some_and(|size| size <= MAX_SMALL_BODY) {
             return Ok((request, None));
         }
         let (limit, space) = if who.trusted() {
             (MAX_JSON, Some(self.space(announced.unwrap_or(MAX_JSON).min(MAX_JSON)).await?))
         } else {
-            (SMALL, None)
+            (MAX_SMALL_BODY, None)
         };
         let (head, body) = request.into_parts();
         let bytes = read_bytes(body, limit).await?;
@@ -105,11 +105,15 @@ mod tests {
     async fn strangers_send_little() {
         let bodies = Bodies::default();
         let stranger = Identity::with(Trust::Untrusted);
-        assert!(bodies.read(&stranger, request(SMALL)).await.is_ok());
-        assert_eq!(bodies.read(&stranger, request(SMALL + 1)).await.unwrap_err(), Error::TooLarge(SMALL));
-        let unannounced = Body::from_stream(futures_util::stream::iter([Ok::<_, Error>(vec![b' '; SMALL + 1])]));
+        assert!(bodies.read(&stranger, request(MAX_SMALL_BODY)).await.is_ok());
+        assert_eq!(
+            bodies.read(&stranger, request(MAX_SMALL_BODY + 1)).await.unwrap_err(),
+            Error::TooLarge(MAX_SMALL_BODY)
+        );
+        let unannounced =
+            Body::from_stream(futures_util::stream::iter([Ok::<_, Error>(vec![b' '; MAX_SMALL_BODY + 1])]));
         let refused = bodies.read(&stranger, Request::new(unannounced)).await;
-        assert_eq!(refused.unwrap_err(), Error::TooLarge(SMALL));
+        assert_eq!(refused.unwrap_err(), Error::TooLarge(MAX_SMALL_BODY));
         assert!(bodies.read(&Identity::with(Trust::Full), request(MAX_JSON)).await.is_ok());
     }
 
@@ -118,9 +122,9 @@ mod tests {
         let bodies = Bodies { space: Arc::new(Semaphore::new(MAX_JSON)), time_limit: Duration::from_millis(20) };
         let client = Identity::with(Trust::Full);
         let first = bodies.read(&client, request(MAX_JSON - 1)).await.unwrap();
-        assert!(matches!(bodies.read(&client, request(SMALL + 1)).await, Err(Error::Unavailable(_))));
-        assert!(bodies.read(&client, request(SMALL)).await.is_ok(), "small bodies need no room");
+        assert!(matches!(bodies.read(&client, request(MAX_SMALL_BODY + 1)).await, Err(Error::Unavailable(_))));
+        assert!(bodies.read(&client, request(MAX_SMALL_BODY)).await.is_ok(), "small bodies need no room");
         drop(first);
-        assert!(bodies.read(&client, request(SMALL + 1)).await.is_ok());
+        assert!(bodies.read(&client, request(MAX_SMALL_BODY + 1)).await.is_ok());
     }
 }

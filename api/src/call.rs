@@ -25,11 +25,11 @@ use crate::error::Error;
 use crate::reply::Reply;
 use crate::rules::{Access, Consistency, Feature, Need, Rules};
 
-/// Time that a member without a vote waits for the leader, before it answers from its own copy.
-const CATCH_UP: Duration = Duration::from_millis(250);
-/// Time that a member with an old state waits for a newer list of certificates, before it lets a caller act in a guest.
-/// Enough to catch up after a restart.
-const TRUST_CHECK: Duration = Duration::from_secs(2);
+/// Time that a non-voting member waits for the leader's confirmation, before it answers from its local state.
+const CATCH_UP_TIMEOUT: Duration = Duration::from_millis(250);
+/// Time that a member with a stale state waits for the current certificates, before it lets a caller act in a guest.
+/// This is enough to catch up after a restart.
+const TRUST_CHECK_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Parts of an instance's state that callers can leave out.
 const STATE_FIELDS: [&str; 2] = ["state.disk", "state.network"];
@@ -92,11 +92,12 @@ fn if_match(headers: &HeaderMap) -> Option<String> {
     Some(headers.get(IF_MATCH)?.to_str().ok()?.trim().trim_start_matches("W/").trim_matches('"').to_owned())
 }
 
-/// Marks a request to answer from the confirmed state, because this member's copy was not sufficient.
+/// Request extension that forces the use of the confirmed state, after an attempt with the local state has failed.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Confirmed;
 
-/// Returns the state to answer from. The caller was admitted by this member's copy, and is checked again in a newer one.
+/// Returns the state to answer from. The caller was authorized with the local state, and is checked again in a newer
+/// one.
 async fn view_for(api: &Api, parts: &Parts, who: &mut Identity, consistency: Consistency) -> Result<StateView, Error> {
     let local = api.latest();
     let enough = match consistency {
@@ -115,13 +116,14 @@ async fn view_for(api: &Api, parts: &Parts, who: &mut Identity, consistency: Con
     Ok(newer)
 }
 
-/// Returns the confirmed state for a request that works without it, if that is worth a short wait and arrives in time.
+/// Returns the confirmed state for a request that could use the local state, if this member may be behind and the
+/// confirmation arrives in time.
 async fn caught_up(api: &Api, who: &Identity, method: &Method) -> Option<StateView> {
     let standing = api.tasks.cluster.standing();
     let limit = match standing.stale {
-        true if who.is_revocable() && !method.is_safe() => TRUST_CHECK,
-        // The leader holds changes back for its next batch, and a client may just have made one through another member.
-        false if !standing.voters.contains(&standing.me) => CATCH_UP,
+        true if who.is_revocable() && !method.is_safe() => TRUST_CHECK_TIMEOUT,
+        // Non-voters receive changes in delayed batches, and the client may just have made one through another member.
+        false if !standing.voters.contains(&standing.me) => CATCH_UP_TIMEOUT,
         true | false => return None,
     };
     tokio::time::timeout(limit, api.tasks.cluster.linearizable()).await.ok()?.ok()
@@ -153,7 +155,7 @@ impl HttpCall {
         };
         call.wait_for_project().await;
         if let Access::Owner(feature) = rules.access {
-            call.owns(feature)?;
+            call.check_owns(feature)?;
         }
         Ok(call)
     }
@@ -221,7 +223,7 @@ impl HttpCall {
     /// name their project in every request, also before they create it and after they have deleted it.
     async fn wait_for_project(&mut self) {
         // Restricted callers must not be able to discover which projects exist.
-        let discovers = self.who.full() || self.who.rights.anywhere(Need::Tenancy);
+        let discovers = self.who.has_full_access() || self.who.rights.anywhere(Need::Tenancy);
         if self.query("project").is_some() && discovers && self.project().is_err() {
             // Without a quorum, this member's state decides.
             let _ = self.confirm().await;
@@ -230,8 +232,8 @@ impl HttpCall {
 
     /// Checks that the caller may change objects of this kind in the request's project. Restricted clients may not if
     /// the project shares the objects of the default project, which belong to all projects.
-    fn owns(&self, feature: Feature) -> Result<(), Error> {
-        if self.who.full() {
+    fn check_owns(&self, feature: Feature) -> Result<(), Error> {
+        if self.who.has_full_access() {
             return Ok(());
         }
         if let Err(lacking @ Error::Forbidden(_)) = self.project() {

@@ -63,8 +63,8 @@ pub(crate) fn name_header<'a>(headers: &'a HeaderMap, name: &str) -> Result<&'a 
     std::str::from_utf8(bytes).map_err(|_| Error::invalid(name, "is not in UTF-8"))
 }
 
-/// Whether a query parameter is a target that means no member: clients of a lone server send back where its objects are.
-/// Where there are several members, it is a name like any other.
+/// Whether a query parameter is `target=none` on a standalone server. Such a server reports `none` as the location of
+/// its objects, and clients send that back. In a cluster of several members, `none` is an ordinary name.
 pub(crate) fn means_no_member(view: &StateView, parameter: &str, value: &str) -> bool {
     (parameter, value) == ("target", "none") && view.members.len() < 2
 }

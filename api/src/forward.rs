@@ -31,7 +31,7 @@ use crate::rules::{Consistency, Rules};
 
 /// Header that passes the original caller between members.
 pub(crate) const FORWARDED: &str = "x-basalt-forwarded";
-/// Limits on another member's response to a question of this one: time, and size in bytes.
+/// Limits on the response to a request that this member makes itself: time, and size in bytes.
 const ANSWER_DEADLINE: Duration = Duration::from_secs(3);
 const MAX_ANSWER: usize = 16 << 20;
 

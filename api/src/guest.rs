@@ -6,8 +6,9 @@
 //!   agent in a virtual machine -----+--> serve --> Guest
 //!     (for programs there)                            '--> envelopes, as everywhere else in this API
 //! ```
-//! **Invariants.** A guest sees only its own instance, and of its configuration only what is meant for it. It is not
-//! trusted: its requests are small, it has few connections, which the driver counts, and it cannot keep the cluster busy.
+//! **Invariants.** A guest sees only its own instance, and only the configuration keys that are meant for guests. It is
+//! not trusted: the size of its requests is limited, the driver limits its connections, and it cannot overload the
+//! cluster.
 
 mod events;
 
@@ -42,38 +43,38 @@ use crate::routes::image::export;
 pub use events::Seen;
 
 /// Time limit for receiving the head of a request, and for an idle connection.
-const IDLE: Duration = Duration::from_secs(30);
+const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
 /// Largest head of a request, in bytes.
 const MAX_HEAD: usize = 16 * 1024;
 /// Largest body of a request, in bytes.
 const MAX_BODY: usize = 4 * 1024;
 
-/// Serves a connection from a guest until it ends. `place` is held for as long.
-pub async fn serve<S>(api: Arc<Api>, id: InstanceId, place: OwnedSemaphorePermit, stream: S)
+/// Serves a connection from a guest until it ends. `permit` counts it against the guest's connection limit.
+pub async fn serve<S>(api: Arc<Api>, id: InstanceId, permit: OwnedSemaphorePermit, stream: S)
 where
     S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
 {
-    let place = Arc::new(place);
+    let permit = Arc::new(permit);
     let service = service_fn(move |request: http::Request<Incoming>| {
         let api = Arc::clone(&api);
-        let place = Arc::clone(&place);
-        async move { Ok::<_, Infallible>(answer(&api, id, &place, request.map(Body::new)).await) }
+        let permit = Arc::clone(&permit);
+        async move { Ok::<_, Infallible>(answer(&api, id, &permit, request.map(Body::new)).await) }
     });
     let mut http = http1::Builder::new();
-    http.timer(TokioTimer::new()).header_read_timeout(IDLE).max_buf_size(MAX_HEAD);
+    http.timer(TokioTimer::new()).header_read_timeout(IDLE_TIMEOUT).max_buf_size(MAX_HEAD);
     if let Err(error) = http.serve_connection(TokioIo::new(stream), service).with_upgrades().await {
         tracing::debug!(instance = %id, %error, "the connection of a guest ended early");
     }
 }
 
-async fn answer(api: &Arc<Api>, id: InstanceId, place: &Arc<OwnedSemaphorePermit>, request: Request) -> Response {
+async fn answer(api: &Arc<Api>, id: InstanceId, permit: &Arc<OwnedSemaphorePermit>, request: Request) -> Response {
     let view = api.latest();
     let Some(instance) = view.instances.get(&id) else {
         // After a start, this member may not have the current state yet.
         return reply::error(Error::Unavailable("the host does not know this instance".into()));
     };
     let config = view.expanded_config(&instance.project, &instance.spec);
-    let guest = Guest { api, view: &view, instance, config, place };
+    let guest = Guest { api, view: &view, instance, config, permit };
     guest.format(guest.answer(request).await)
 }
 
@@ -81,7 +82,7 @@ async fn answer(api: &Arc<Api>, id: InstanceId, place: &Arc<OwnedSemaphorePermit
 enum Answer {
     Json(Value),
     Text(String),
-    /// A stream, which has the same format for all.
+    /// A streamed response, which is the same for containers and virtual machines.
     Stream(Response),
 }
 
@@ -91,14 +92,14 @@ struct Status {
     state: String,
 }
 
-/// The guest that asks.
+/// The guest that sent a request.
 struct Guest<'a> {
     api: &'a Arc<Api>,
     view: &'a StateView,
     instance: &'a Instance,
-    /// Of the instance and its profiles.
+    /// The instance's configuration, expanded with its profiles.
     config: Config,
-    place: &'a Arc<OwnedSemaphorePermit>,
+    permit: &'a Arc<OwnedSemaphorePermit>,
 }
 
 impl Guest<'_> {
@@ -157,7 +158,7 @@ impl Guest<'_> {
         Ok(Answer::Text(String::new()))
     }
 
-    /// Returns an image that anybody may have, or that was downloaded for an instance.
+    /// Returns an image that is public, or that was cached when an instance was created.
     async fn image(&self, fingerprint: &str) -> Result<Answer, Error> {
         if !keys::has_guest_images(&self.config) || self.instance.spec.kind != Kind::Container {
             return Err(Error::NotTrusted);

@@ -16,9 +16,9 @@ use http::{HeaderMap, HeaderValue};
 use crate::auth::Origin;
 
 /// Smallest body to compress, in bytes. Smaller ones fit into one packet anyway.
-const WORTH_IT: u64 = 1400;
+const MIN_COMPRESSED_BYTES: u64 = 1400;
 /// Size in bytes above which a blocking thread compresses the body, since it takes milliseconds.
-const LONG: usize = 128 * 1024;
+const BLOCKING_THRESHOLD: usize = 128 * 1024;
 
 /// Whether to compress responses to this caller.
 pub(crate) fn wanted(origin: Option<&Origin>, headers: &HeaderMap) -> bool {
@@ -49,7 +49,7 @@ fn is_text(headers: &HeaderMap) -> bool {
 
 /// Compresses the response if it is of a suitable type and size.
 pub(crate) async fn encoded(response: Response) -> Response {
-    let fits = response.body().size_hint().exact().is_some_and(|size| size >= WORTH_IT);
+    let fits = response.body().size_hint().exact().is_some_and(|size| size >= MIN_COMPRESSED_BYTES);
     if !fits || !is_text(response.headers()) || response.headers().contains_key(CONTENT_ENCODING) {
         return response;
     }
@@ -59,11 +59,11 @@ pub(crate) async fn encoded(response: Response) -> Response {
         return Response::from_parts(head, Body::empty());
     };
     head.headers.append(VARY, HeaderValue::from_static("accept-encoding"));
-    let packed = if plain.len() > LONG {
+    let packed = if plain.len() > BLOCKING_THRESHOLD {
         let plain = plain.clone();
-        tokio::task::spawn_blocking(move || pack(&plain)).await.unwrap_or(None)
+        tokio::task::spawn_blocking(move || compress(&plain)).await.unwrap_or(None)
     } else {
-        pack(&plain)
+        compress(&plain)
     };
     let Some(packed) = packed else { return Response::from_parts(head, Body::from(plain)) };
     head.headers.remove(CONTENT_LENGTH);
@@ -72,7 +72,7 @@ pub(crate) async fn encoded(response: Response) -> Response {
 }
 
 /// Compresses at the fastest level. Lists of objects shrink to a tenth; better levels take several times as long.
-fn pack(plain: &Bytes) -> Option<Vec<u8>> {
+fn compress(plain: &Bytes) -> Option<Vec<u8>> {
     let mut encoder = GzEncoder::new(Vec::with_capacity(plain.len() / 4), Compression::fast());
     encoder.write_all(plain).ok()?;
     encoder.finish().ok()

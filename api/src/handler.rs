@@ -26,7 +26,7 @@ use crate::call::HttpCall;
 use crate::error::Error;
 use crate::reply::{self, Reply};
 
-/// What the arguments of a function are parsed from.
+/// The parts of a request from which the arguments of a handler are parsed.
 pub(crate) struct Input {
     call: HttpCall,
     /// Names and values of the path parameters that are left.
@@ -151,7 +151,7 @@ macro_rules! handlers {
 
 handlers!(() (a A) (a A, b B) (a A, b B, d D));
 
-/// A handler of any type. Axum generates several kilobytes of code for each type of handler that it is given.
+/// A type-erased handler. Axum generates several kilobytes of code for each type of handler that it is given.
 #[derive(Clone)]
 pub(crate) struct Erased {
     run: Arc<dyn Fn(Input) -> Running + Send + Sync>,

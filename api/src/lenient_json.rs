@@ -12,10 +12,10 @@ use serde_json::{Error, Map, Value};
 /// Reads an object. An error comes with the path of the bad value, such as `config.limits.cpu`; the path of the object
 /// itself is empty.
 pub(crate) fn read<T: DeserializeOwned>(value: Value) -> Result<T, (String, Error)> {
-    let bad = RefCell::default();
-    T::deserialize(Loose { value, place: None, bad: &bad }).map_err(|error| {
+    let error_path = RefCell::default();
+    T::deserialize(LenientValue { value, place: None, error_path: &error_path }).map_err(|error| {
         let mut names = Vec::new();
-        let mut next: Option<Rc<Place>> = bad.take();
+        let mut next: Option<Rc<PathSegment>> = error_path.take();
         while let Some(place) = next {
             names.push(place.name.clone());
             next = place.within.clone();
@@ -25,21 +25,21 @@ pub(crate) fn read<T: DeserializeOwned>(value: Value) -> Result<T, (String, Erro
     })
 }
 
-/// A field, or a key of a map. What is within it refers to it, so that long names are not copied into every path.
-struct Place {
+/// One segment of a path: a field or a map key. Children refer to their parent, so long names are not copied.
+struct PathSegment {
     name: String,
-    within: Option<Rc<Place>>,
+    within: Option<Rc<PathSegment>>,
 }
 
 /// JSON value to deserialise leniently.
-struct Loose<'a> {
+struct LenientValue<'a> {
     value: Value,
-    place: Option<Rc<Place>>,
-    /// The innermost place with an error.
-    bad: &'a RefCell<Option<Rc<Place>>>,
+    place: Option<Rc<PathSegment>>,
+    /// Path of the innermost value that failed to parse.
+    error_path: &'a RefCell<Option<Rc<PathSegment>>>,
 }
 
-impl<'de> IntoDeserializer<'de, Error> for Loose<'_> {
+impl<'de> IntoDeserializer<'de, Error> for LenientValue<'_> {
     type Deserializer = Self;
 
     fn into_deserializer(self) -> Self {
@@ -47,17 +47,21 @@ impl<'de> IntoDeserializer<'de, Error> for Loose<'_> {
     }
 }
 
-impl Loose<'_> {
-    /// The same with `empty` in place of `null`.
+impl LenientValue<'_> {
+    /// Replaces a `null` value with `empty`.
     fn or(self, empty: impl Into<Value>) -> Self {
         if self.value.is_null() { Self { value: empty.into(), ..self } } else { self }
     }
 }
 
-/// Remembers the place of an error, unless one within it is known.
-fn blame<T>(result: Result<T, Error>, place: Option<Rc<Place>>, bad: &RefCell<Option<Rc<Place>>>) -> Result<T, Error> {
-    if result.is_err() && bad.borrow().is_none() {
-        bad.replace(place);
+/// Records the path of an error, unless the path of a nested value is already recorded.
+fn record_error_path<T>(
+    result: Result<T, Error>,
+    place: Option<Rc<PathSegment>>,
+    error_path: &RefCell<Option<Rc<PathSegment>>>,
+) -> Result<T, Error> {
+    if result.is_err() && error_path.borrow().is_none() {
+        error_path.replace(place);
     }
     result
 }
@@ -65,8 +69,8 @@ fn blame<T>(result: Result<T, Error>, place: Option<Rc<Place>>, bad: &RefCell<Op
 /// Renames fields that differ from an expected name only in case. An exact match takes precedence.
 fn renamed(given: Value, fields: &[&str]) -> Value {
     let Value::Object(mut all) = given else { return given };
-    let odd: Vec<String> = all.keys().filter(|name| !fields.contains(&name.as_str())).cloned().collect();
-    for name in odd {
+    let unknown: Vec<String> = all.keys().filter(|name| !fields.contains(&name.as_str())).cloned().collect();
+    for name in unknown {
         let meant = fields.iter().find(|field| field.eq_ignore_ascii_case(&name) && !all.contains_key(**field));
         if let Some(meant) = meant
             && let Some(value) = all.remove(&name)
@@ -85,21 +89,21 @@ macro_rules! null_is_empty {
     };
 }
 
-impl<'de> Deserializer<'de> for Loose<'_> {
+impl<'de> Deserializer<'de> for LenientValue<'_> {
     type Error = Error;
 
     fn deserialize_any<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Error> {
-        let Self { value, place, bad } = self;
-        let within = |name: &String| Some(Rc::new(Place { name: name.clone(), within: place.clone() }));
+        let Self { value, place, error_path } = self;
+        let within = |name: &String| Some(Rc::new(PathSegment { name: name.clone(), within: place.clone() }));
         let read = match value {
             Value::Array(all) => {
-                let items = all.into_iter().map(|value| Loose { value, place: place.clone(), bad });
+                let items = all.into_iter().map(|value| LenientValue { value, place: place.clone(), error_path });
                 visitor.visit_seq(SeqDeserializer::new(items))
             }
             Value::Object(all) => {
                 let fields = all.into_iter().map(|(name, value)| {
                     let place = within(&name);
-                    (name, Loose { value, place, bad })
+                    (name, LenientValue { value, place, error_path })
                 });
                 visitor.visit_map(MapDeserializer::new(fields))
             }
@@ -107,7 +111,7 @@ impl<'de> Deserializer<'de> for Loose<'_> {
                 scalar.deserialize_any(visitor)
             }
         };
-        blame(read, place, bad)
+        record_error_path(read, place, error_path)
     }
 
     null_is_empty! {
@@ -130,7 +134,7 @@ impl<'de> Deserializer<'de> for Loose<'_> {
         visitor: V,
     ) -> Result<V::Value, Error> {
         let all = self.or(Map::new());
-        Loose { value: renamed(all.value, fields), ..all }.deserialize_any(visitor)
+        LenientValue { value: renamed(all.value, fields), ..all }.deserialize_any(visitor)
     }
 
     fn deserialize_option<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Error> {
@@ -147,7 +151,7 @@ impl<'de> Deserializer<'de> for Loose<'_> {
         variants: &'static [&'static str],
         visitor: V,
     ) -> Result<V::Value, Error> {
-        blame(self.value.deserialize_enum(name, variants, visitor), self.place, self.bad)
+        record_error_path(self.value.deserialize_enum(name, variants, visitor), self.place, self.error_path)
     }
 
     fn deserialize_ignored_any<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Error> {

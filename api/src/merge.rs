@@ -8,8 +8,8 @@
 //!  object without one          the leader's handlers, one at a time: read -> merge -> propose
 //! ```
 //!
-//! Most handlers use only `Call::bound_to`. A client that sends `If-Match` wants to know about other changes, and
-//! gets an error when there was one.
+//! Most handlers use only `Call::expected_generation`. A client that sends `If-Match` wants to know about other
+//! changes, and gets an error when there was one.
 
 use axum::body::Body;
 use axum::extract::Request;
@@ -27,7 +27,7 @@ use crate::rules::{Consistency, Rules};
 
 /// Maximum attempts to merge a change. Clients of one member are serialized, so a merge competes only with other
 /// members.
-const TRIES: usize = 20;
+const MAX_ATTEMPTS: usize = 20;
 /// Name of the lock for changes to members.
 pub(crate) const MEMBERS: &str = "members";
 
@@ -38,31 +38,31 @@ pub(crate) const MEMBERS: &str = "members";
 pub(crate) async fn run(api: &Api, rules: Rules, request: Request, next: Next) -> Reply {
     match rules.consistency {
         Consistency::Local | Consistency::Confirmed => Ok(next.run(request).await),
-        Consistency::Merged | Consistency::Optimistic => again(api, request, next).await,
+        Consistency::Merged | Consistency::Optimistic => run_with_retries(api, request, next).await,
         Consistency::Serialized(collection) => {
             serialized(api, collection, request, |request| async move { Ok(next.run(request).await) }).await
         }
     }
 }
 
-async fn again(api: &Api, request: Request, next: Next) -> Reply {
+async fn run_with_retries(api: &Api, request: Request, next: Next) -> Reply {
     let path = request.uri().path().to_owned();
     let (head, body) = request.into_parts();
     let body = bytes::Bytes::from(read_bytes(body, MAX_JSON).await?);
     // Forwarded requests use a separate lock: two members that forward requests to each other must not both wait.
-    let sent_on = head.extensions.get::<Identity>().is_some_and(|who| who.from_member);
-    let _lock = api.locks.take(format!("{path} {sent_on}")).await?;
+    let is_forwarded = head.extensions.get::<Identity>().is_some_and(|who| who.from_member);
+    let _lock = api.locks.take(format!("{path} {is_forwarded}")).await?;
     let tagged = head.headers.contains_key(IF_MATCH);
     let mut confirmed = false;
-    for _ in 0..TRIES {
+    for _ in 0..MAX_ATTEMPTS {
         let mut request = Request::from_parts(head.clone(), Body::from(body.clone()));
         if confirmed {
             request.extensions_mut().insert(Confirmed);
         }
         let response = next.clone().run(request).await;
-        let crossed = response.status() == StatusCode::PRECONDITION_FAILED && !tagged;
-        // This member's state may be outdated, so it alone is no reason to refuse. A 5xx may have taken effect.
-        if !(crossed || !confirmed && response.status().is_client_error()) {
+        let has_conflict = response.status() == StatusCode::PRECONDITION_FAILED && !tagged;
+        // Retry a 4xx with the confirmed state, since the local state may be outdated. A 5xx may have taken effect.
+        if !(has_conflict || !confirmed && response.status().is_client_error()) {
             return Ok(response);
         }
         confirmed = true;

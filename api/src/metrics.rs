@@ -1,4 +1,4 @@
-//! Metrics page: instances under the names of LXD or Incus (§4 of the contract), registered metrics under Basalt's own.
+//! Metrics page: instances under the names of LXD or Incus, registered metrics under Basalt's own.
 
 pub(crate) mod protection;
 mod text;

@@ -9,7 +9,7 @@
 //! happens after the response. A member that was unreachable first sends the ends of recent operations.
 //!
 //! Between events, members send the version of the state that they have applied. The events that follow are passed on
-//! once this member has applied it too: a client that hears of a change finds it here.
+//! once this member has applied that version too, so a client can read a change here as soon as it gets the event.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -45,7 +45,7 @@ const CONNECT_DEADLINE: Duration = Duration::from_secs(2);
 const RETRY_MIN: Duration = Duration::from_millis(200);
 const RETRY_MAX: Duration = Duration::from_secs(5);
 /// Time without any message, not even a ping, after which this member reconnects.
-const SILENCE: Duration = Duration::from_secs(30);
+const SILENCE_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// State of a subscription.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -55,7 +55,7 @@ enum Upstream {
     Down,
 }
 
-type Standing = watch::Sender<BTreeMap<NodeId, Upstream>>;
+type UpstreamStates = watch::Sender<BTreeMap<NodeId, Upstream>>;
 
 /// Subscriptions to the other members' events.
 #[derive(Clone)]
@@ -67,7 +67,7 @@ struct Inner {
     hub: EventHub,
     spawner: Spawner,
     listeners: watch::Sender<usize>,
-    upstreams: Standing,
+    upstreams: UpstreamStates,
     started: AtomicBool,
 }
 
@@ -235,7 +235,7 @@ impl Relay {
         // A member that has fallen behind, for example without a quorum, must not delay every event.
         let mut time_limit = applied::LIMIT;
         // Reading the stream also answers pings.
-        while let Ok(Some(Ok(message))) = tokio::time::timeout(SILENCE, socket.next()).await {
+        while let Ok(Some(Ok(message))) = tokio::time::timeout(SILENCE_TIMEOUT, socket.next()).await {
             if let Message::Text(text) = message {
                 self.0.hub.pass_on(text.as_str());
             } else if let Message::Binary(bytes) = message

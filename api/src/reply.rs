@@ -37,13 +37,13 @@ pub(crate) fn sync(metadata: impl Serialize) -> Reply {
 /// Returns a synchronous response with a list. Each item is dropped before the next one is made, so that a long list
 /// takes little more memory than its text.
 pub(crate) fn list(items: impl Iterator<Item: Serialize>) -> Reply {
-    sync(OneByOne(Cell::new(Some(items))))
+    sync(LazyList(Cell::new(Some(items))))
 }
 
-/// A list that can be written once.
-struct OneByOne<I>(Cell<Option<I>>);
+/// Serializes the items of an iterator as a list. It can be serialized only once.
+struct LazyList<I>(Cell<Option<I>>);
 
-impl<I: Iterator<Item: Serialize>> Serialize for OneByOne<I> {
+impl<I: Iterator<Item: Serialize>> Serialize for LazyList<I> {
     fn serialize<S: serde::Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         serializer.collect_seq(self.0.take().into_iter().flatten())
     }
@@ -63,7 +63,7 @@ pub(crate) fn empty() -> Reply {
 }
 
 /// Adds warnings for users to a successful response. They may hold any text, such as the reason of another program.
-fn warned(reply: Reply, warnings: impl IntoIterator<Item = String>) -> Reply {
+fn with_warnings(reply: Reply, warnings: impl IntoIterator<Item = String>) -> Reply {
     let mut response = reply?;
     for warning in warnings {
         let text = warning.replace(char::is_control, " ").replace('\\', r"\\").replace('"', r#"\""#);
@@ -77,7 +77,7 @@ fn warned(reply: Reply, warnings: impl IntoIterator<Item = String>) -> Reply {
 /// Returns a 201 response with the location of the new object.
 fn created(location: &str) -> Reply {
     let mut response = json(StatusCode::CREATED, &Envelope::<()>::sync(None));
-    locate(&mut response, location)?;
+    set_location(&mut response, location)?;
     Ok(response)
 }
 
@@ -86,11 +86,11 @@ pub(crate) fn operation(operation: &basalt_types::operation::Operation) -> Reply
     // No query string: clients append to this URL, or split it.
     let url = format!("/1.0/operations/{}", operation.id);
     let mut response = json(StatusCode::ACCEPTED, &Envelope::operation(url.clone(), operation));
-    locate(&mut response, &url)?;
+    set_location(&mut response, &url)?;
     Ok(response)
 }
 
-fn locate(response: &mut Response, location: &str) -> Result<(), Error> {
+fn set_location(response: &mut Response, location: &str) -> Result<(), Error> {
     let value = HeaderValue::from_str(location).map_err(|e| Error::Internal(e.to_string()))?;
     response.headers_mut().insert(LOCATION, value);
     Ok(())
@@ -123,7 +123,7 @@ pub(crate) fn done(done: Done) -> Reply {
         Effect::Created(location) => created(location),
         Effect::Started(started) => operation(started),
     };
-    warned(reply, done.warnings)
+    with_warnings(reply, done.warnings)
 }
 
 #[cfg(test)]
@@ -132,7 +132,7 @@ mod tests {
 
     #[test]
     fn a_warning_can_hold_any_text() {
-        let reply = warned(empty(), ["no \"lab\"\nin Köln".to_owned()]).unwrap();
+        let reply = with_warnings(empty(), ["no \"lab\"\nin Köln".to_owned()]).unwrap();
         assert_eq!(reply.headers()[WARNING].as_bytes(), r#"199 basalt "no \"lab\" in Köln""#.as_bytes());
     }
 }

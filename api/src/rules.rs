@@ -10,7 +10,7 @@ pub(crate) use consistency::Consistency;
 /// Callers that are served before this host is part of a cluster.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum WithoutCluster {
-    /// Only the stock client of Incus: see `crate::uninitialized`.
+    /// No callers, except for the setup commands of the Incus client: see `crate::uninitialized`.
     Refused,
     /// Callers on the unix socket, for `init` and `join`.
     UnixSocket,

@@ -6,9 +6,9 @@
 //! ```
 //! Public listeners speak only HTTP/1.1: stock clients use nothing else, and websockets need it. The cluster port also
 //! accepts HTTP/2 for gRPC, and an [`OtherProtocol`].
-//! At the connection limit, the connection that has been idle longest makes way for a new one;
-//! if none is idle, the new one gets a 503. This bounds memory. A request head that arrives too slowly gets a 408.
-//! Cancelling `shutdown` stops accepting, gives running requests [`Limits::drain`] to finish, and returns.
+//! At the connection limit, the connection that has been idle longest is evicted for a new one; if none is idle, the
+//! new one gets a 503. This bounds memory. A request head that arrives too slowly gets a 408. Cancelling `shutdown`
+//! stops accepting, gives running requests [`Limits::drain`] to finish, and returns.
 
 mod connection_limit;
 mod final_response;
@@ -40,18 +40,18 @@ use tokio::sync::Semaphore;
 use tokio_util::sync::CancellationToken;
 use tower::ServiceExt;
 
-use self::connection_limit::{Crowd, Place};
-use self::final_response::Tap;
+use self::connection_limit::{ConnectionSlots, Slot};
+use self::final_response::SharedStream;
 use crate::auth::Origin;
 
 /// Connections beyond the limit that are sent a 503 at the same time. Any more are closed without a response.
-const REFUSED: usize = 16;
+const MAX_CONCURRENT_REFUSALS: usize = 16;
 
-/// Bytes that a local client may have left unread. With the system's few, each piece of a file has to wait for the client.
-const UNREAD: usize = 1 << 20;
+/// Send buffer of a unix socket, in bytes. With the small default, each chunk of a file has to wait for the client.
+const UNIX_SEND_BUFFER: usize = 1 << 20;
 
-/// How long a renamed user on this host may keep the old name.
-const RENAMED: Duration = Duration::from_secs(5);
+/// Time for which the name of a local user is cached.
+const USER_NAME_CACHE_TIME: Duration = Duration::from_secs(5);
 
 /// Limits of a listener.
 #[derive(Debug, Clone, Copy)]
@@ -92,11 +92,11 @@ impl Limits {
 /// TLS configuration of a listener: empty until there is a certificate, replaced when it is renewed.
 pub type TlsSlot = Arc<ArcSwapOption<ServerConfig>>;
 
-/// How a listener receives connections.
+/// Settings for accepting connections on a TLS listener.
 #[derive(Debug, Clone, Default)]
 pub struct Reception {
     pub tls: TlsSlot,
-    /// Load balancers that are believed whose connections they pass on (the PROXY protocol).
+    /// Addresses of the load balancers that are trusted to report the client's address with the PROXY protocol.
     pub proxies: Arc<ArcSwap<Vec<IpAddr>>>,
     pub other: Option<OtherProtocol>,
 }
@@ -128,7 +128,7 @@ impl From<TlsSlot> for Reception {
 
 /// Protocols that a connection may speak.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Speaks {
+enum HttpVersions {
     Http1,
     /// HTTP/1.1 and, for gRPC, HTTP/2.
     Both,
@@ -138,16 +138,16 @@ enum Speaks {
 struct Listener {
     router: Router,
     limits: Limits,
-    crowd: Arc<Crowd>,
+    slots: Arc<ConnectionSlots>,
     refused: Arc<Semaphore>,
     spawner: Spawner,
 }
 
 impl Listener {
     fn new(router: Router, limits: Limits, shutdown: CancellationToken) -> Arc<Self> {
-        let crowd = Crowd::new(limits.connections);
-        let refused = Arc::new(Semaphore::new(REFUSED));
-        Arc::new(Listener { router, limits, crowd, refused, spawner: Spawner::new(shutdown) })
+        let slots = ConnectionSlots::new(limits.connections);
+        let refused = Arc::new(Semaphore::new(MAX_CONCURRENT_REFUSALS));
+        Arc::new(Listener { router, limits, slots, refused, spawner: Spawner::new(shutdown) })
     }
 
     /// Sends a 503 to a connection beyond the limit, unless too many are being sent one already.
@@ -155,13 +155,13 @@ impl Listener {
     where
         S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
     {
-        tracing::warn!(limit = self.crowd.places(), "connection refused: too many requests are running");
-        let Ok(place) = self.refused.clone().try_acquire_owned() else { return };
-        let why = format!("too many connections: {} requests are running, which is the limit", self.crowd.places());
+        tracing::warn!(limit = self.slots.capacity(), "connection refused: too many requests are running");
+        let Ok(slot) = self.refused.clone().try_acquire_owned() else { return };
+        let why = format!("too many connections: {} requests are running, which is the limit", self.slots.capacity());
         self.spawner.spawn("api refusal", async move {
-            let _place = place;
+            let _slot = slot;
             if let Some(stream) = stream.await {
-                Tap::new(stream).say(&last_word(503, "Service Unavailable", &why)).await;
+                SharedStream::new(stream).send_and_close(&closing_response(503, "Service Unavailable", &why)).await;
             }
         });
     }
@@ -172,18 +172,18 @@ impl Listener {
     }
 }
 
-/// The last caller on the unix socket. Programs connect for each request, and to look up a name costs as much as a small
-/// one.
+/// Caches the last caller on the unix socket. Programs connect for each request, and looking up a user name costs as
+/// much as a small request.
 #[derive(Debug, Default)]
 struct LastUser(Mutex<Option<(u32, Instant, Origin)>>);
 
 impl LastUser {
-    /// Returns the origin of a caller. A user who is renamed keeps the old name for [`RENAMED`].
+    /// Returns the origin of a caller. A user who is renamed keeps the old name for [`USER_NAME_CACHE_TIME`].
     fn origin(&self, uid: u32) -> Origin {
         let last = || self.0.lock().unwrap_or_else(PoisonError::into_inner);
         if let Some((known, at, origin)) = &*last()
             && *known == uid
-            && at.elapsed() < RENAMED
+            && at.elapsed() < USER_NAME_CACHE_TIME
         {
             return origin.clone();
         }
@@ -205,9 +205,9 @@ pub async fn serve_unix(listener: UnixListener, router: Router, limits: Limits, 
                 Err(error) => { pause_after(&error).await; continue }
             },
         };
-        // Only root may have so many. Without them, files are slower.
-        let _ = setsockopt(&stream, SndBufForce, &UNREAD);
-        let Some(place) = shared.crowd.enter().await else {
+        // Only root may force a buffer of this size. If that fails, file transfers are merely slower.
+        let _ = setsockopt(&stream, SndBufForce, &UNIX_SEND_BUFFER);
+        let Some(slot) = shared.slots.enter().await else {
             shared.refuse(std::future::ready(Some(stream)));
             continue;
         };
@@ -215,7 +215,7 @@ pub async fn serve_unix(listener: UnixListener, router: Router, limits: Limits, 
         let conn = shared.clone();
         let last = last.clone();
         shared.spawner.spawn_to_end("api unix connection", async move {
-            speak(&conn, stream, last.origin(uid), place, Speaks::Http1).await;
+            serve_http(&conn, stream, last.origin(uid), slot, HttpVersions::Http1).await;
         });
     }
     shared.drain().await;
@@ -230,7 +230,7 @@ pub async fn serve_tls(
     shutdown: CancellationToken,
 ) {
     let origin = |certificate, remote| Some(Origin::Tls { certificate, remote });
-    serve_tcp(listener, reception.into(), Listener::new(router, limits, shutdown), Speaks::Http1, origin).await;
+    serve_tcp(listener, reception.into(), Listener::new(router, limits, shutdown), HttpVersions::Http1, origin).await;
 }
 
 /// Serves the cluster port. `router` holds the Raft service, internal routes and [`crate::router()`]. The TLS settings must
@@ -244,11 +244,16 @@ pub async fn serve_cluster(
 ) {
     let origin =
         |certificate: Option<_>, remote| certificate.map(|certificate| Origin::Cluster { certificate, remote });
-    serve_tcp(listener, reception.into(), Listener::new(router, limits, shutdown), Speaks::Both, origin).await;
+    serve_tcp(listener, reception.into(), Listener::new(router, limits, shutdown), HttpVersions::Both, origin).await;
 }
 
-async fn serve_tcp<F>(listener: TcpListener, reception: Reception, shared: Arc<Listener>, speaks: Speaks, origin: F)
-where
+async fn serve_tcp<F>(
+    listener: TcpListener,
+    reception: Reception,
+    shared: Arc<Listener>,
+    versions: HttpVersions,
+    origin: F,
+) where
     F: Fn(Option<Arc<PeerCertificate>>, SocketAddr) -> Option<Origin> + Copy + Send + 'static,
 {
     let shutdown = shared.spawner.shutdown().clone();
@@ -263,7 +268,7 @@ where
         let Some(config) = reception.tls.load_full() else { continue };
         let proxied = reception.proxies.load().contains(&remote.ip().to_canonical());
         let shaken = handshake(stream, config, reception.other.clone(), shared.limits.handshake, remote, proxied);
-        let Some(place) = shared.crowd.enter().await else {
+        let Some(slot) = shared.slots.enter().await else {
             shared.refuse(async move { shaken.await.map(|(stream, ..)| stream) });
             continue;
         };
@@ -272,16 +277,16 @@ where
         shared.spawner.spawn_to_end("api tls connection", async move {
             let shaken = tokio::select! {
                 shaken = shaken => shaken,
-                () = place.makes_way() => None,
+                () = slot.evicted() => None,
             };
             let Some((stream, certificate, client)) = shaken else { return };
             let Some(origin) = origin(certificate, client) else { return };
             match other.filter(|other| stream.get_ref().1.alpn_protocol() == Some(other.name)) {
                 Some(other) => {
-                    let _busy = place.busy();
+                    let _busy = slot.busy();
                     (other.serve)(stream).await;
                 }
-                None => speak(&conn, stream, origin, place, speaks).await,
+                None => serve_http(&conn, stream, origin, slot, versions).await,
             }
         });
     }
@@ -337,7 +342,7 @@ async fn handshake(
 }
 
 /// Returns a complete response that ends a connection.
-fn last_word(code: u16, phrase: &str, why: &str) -> Vec<u8> {
+fn closing_response(code: u16, phrase: &str, why: &str) -> Vec<u8> {
     let body = serde_json::to_string(&Envelope::<()>::error(code, why.to_owned())).unwrap_or_default();
     format!(
         "HTTP/1.1 {code} {phrase}\r\nContent-Type: application/json\r\nContent-Length: {}\r\nConnection: close\r\n\r\n{body}",
@@ -346,13 +351,13 @@ fn last_word(code: u16, phrase: &str, why: &str) -> Vec<u8> {
     .into_bytes()
 }
 
-/// Serves HTTP on one connection until it ends, must make way, or shutdown began and the running request is answered.
-async fn speak<S>(shared: &Listener, stream: S, origin: Origin, place: Place, speaks: Speaks)
+/// Serves HTTP on one connection until it ends or is evicted. At shutdown, the running request is answered first.
+async fn serve_http<S>(shared: &Listener, stream: S, origin: Origin, slot: Slot, versions: HttpVersions)
 where
     S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
 {
     let router = shared.router.clone();
-    let used = place.clone();
+    let used = slot.clone();
     let service = service_fn(move |request: Request<Incoming>| {
         let mut request = request.map(Body::new);
         request.extensions_mut().insert(origin.clone());
@@ -363,20 +368,20 @@ where
             Ok::<Response<Body>, Infallible>(response.map(|body| busy.with(body)))
         }
     });
-    let ended = match speaks {
-        Speaks::Http1 => {
-            let tap = Tap::new(stream);
+    let ended = match versions {
+        HttpVersions::Http1 => {
+            let shared_stream = SharedStream::new(stream);
             let mut http = hyper::server::conn::http1::Builder::new();
             // No `pipeline_flush`: with it, hyper copies a response into a buffer without a limit.
             http.timer(TokioTimer::new())
                 .header_read_timeout(shared.limits.header)
                 .max_buf_size(shared.limits.header_bytes.max(8192));
-            let connection = http.serve_connection(TokioIo::new(tap.clone()), service).with_upgrades();
+            let connection = http.serve_connection(TokioIo::new(shared_stream.clone()), service).with_upgrades();
             let ended = {
                 let mut connection = std::pin::pin!(connection);
                 tokio::select! {
                     ended = connection.as_mut() => ended,
-                    () = place.makes_way() => return,
+                    () = slot.evicted() => return,
                     () = shared.spawner.shutdown().cancelled() => {
                         connection.as_mut().graceful_shutdown();
                         connection.await
@@ -384,18 +389,20 @@ where
                 }
             };
             match ended {
-                Err(error) if error.is_timeout() && tap.begun() => {
+                Err(error) if error.is_timeout() && shared_stream.begun() => {
                     let why = format!(
                         "reading the head of the request took longer than {} s",
                         shared.limits.header.as_secs()
                     );
-                    let word = last_word(408, "Request Timeout", &why);
-                    tokio::time::timeout(shared.limits.handshake, tap.say(&word)).await.map_err(|e| e.to_string())
+                    let word = closing_response(408, "Request Timeout", &why);
+                    tokio::time::timeout(shared.limits.handshake, shared_stream.send_and_close(&word))
+                        .await
+                        .map_err(|e| e.to_string())
                 }
                 other => other.map_err(|e| e.to_string()),
             }
         }
-        Speaks::Both => {
+        HttpVersions::Both => {
             let mut http = hyper_util::server::conn::auto::Builder::new(TokioExecutor::new());
             http.http1()
                 .timer(TokioTimer::new())
@@ -408,7 +415,7 @@ where
             let mut connection = std::pin::pin!(http.serve_connection_with_upgrades(TokioIo::new(stream), service));
             tokio::select! {
                 ended = connection.as_mut() => ended.map_err(|e| e.to_string()),
-                () = place.makes_way() => return,
+                () = slot.evicted() => return,
                 () = shared.spawner.shutdown().cancelled() => {
                     connection.as_mut().graceful_shutdown();
                     connection.await.map_err(|e| e.to_string())

@@ -21,7 +21,7 @@ use crate::{gzip, reply};
 const ROOT: &str = "/ui/";
 /// The page for every path that names no file: the console reads the path itself.
 const INDEX: &str = "index.html";
-/// The names of the files below this have a hash of their contents.
+/// Directory of the files whose names contain a hash of their contents.
 const HASHED: &str = "assets/";
 const HTML: &str = "text/html; charset=utf-8";
 const TEXT: &str = "text/plain; charset=utf-8";
@@ -45,7 +45,7 @@ async fn serve(State(directory): State<Arc<Path>>, request: Request, next: Next)
         None if reads && (path == "/ui" || path == "/" && is_browser(request.headers())) => {
             Redirect::temporary(ROOT).into_response()
         }
-        // Browsers ask for it by themselves, which would be audited as a refusal.
+        // Browsers request it automatically, and the API would record each such request as a refusal.
         None if path == "/favicon.ico" => StatusCode::NOT_FOUND.into_response(),
         None => return next.run(request).await,
     };
@@ -60,7 +60,7 @@ async fn page(directory: &Path, name: &str, gzip: bool) -> Response {
     let Some(manifest) = manifest(directory).await else { return not_found(HTML, include_str!("ui/missing.html")) };
     let name = match manifest.files.iter().find(|listed| *listed == name) {
         Some(listed) => Some(listed.as_str()),
-        // A page of the previous release asks for it, and must get an error that makes it offer a reload.
+        // A page of the previous release requests this asset. The 404 makes that page offer a reload.
         None if name.starts_with(HASHED) => None,
         None => Some(INDEX),
     };

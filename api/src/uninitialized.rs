@@ -41,7 +41,7 @@ pub(crate) fn creates_cluster(method: &Method, path: &str, headers: &HeaderMap) 
     first && is_admin(headers)
 }
 
-/// Whether the client names only its HTTP library, as the `admin` commands of the stock client do.
+/// Whether the `User-Agent` is Go's default, which the `admin` commands of the Incus and LXD clients send.
 fn is_admin(headers: &HeaderMap) -> bool {
     headers.get(USER_AGENT).is_some_and(|agent| agent.as_bytes().starts_with(b"Go-http-client/"))
 }

@@ -65,14 +65,14 @@ pub struct Context {
     pub arrived: Arrived,
 }
 
-/// Waits until a move has ended in another way.
-pub(super) async fn over(ctx: &Context, id: InstanceId, target_epoch: Epoch) {
-    let goes_on = |view: &ClusterState| {
+/// Waits until the move with this target epoch is no longer in the cluster state.
+pub(super) async fn until_move_ends(ctx: &Context, id: InstanceId, target_epoch: Epoch) {
+    let is_in_progress = |view: &ClusterState| {
         let moving = view.instances.get(&id).and_then(|instance| instance.placement.moving());
         moving.is_some_and(|moving| moving.target_epoch == target_epoch)
     };
     let mut view = ctx.cluster.view();
-    while goes_on(&view) {
+    while is_in_progress(&view) {
         view = ctx.cluster.changed_since(view.version).await;
     }
 }

@@ -3,8 +3,8 @@
 //! ```text
 //!  source stops the guest -- down --> last changes are fetched -- copied --> start -- it runs
 //! ```
-//! Other stops and starts of a container take as long as those of a move, so they are kept, too. There is a file for each
-//! guest, because guests outlive the agent. If it is lost, the next estimate is unknown, and nothing else.
+//! Ordinary stops and starts of a container take as long as those of a move, so they are recorded, too. Each guest has
+//! a file, because guests outlive the agent. Losing the file only makes the next estimate unknown.
 
 use std::collections::BTreeMap;
 use std::fs::File;
@@ -23,7 +23,7 @@ use crate::context::Context;
 use crate::state::{Downtimes, Timeline};
 
 /// Length of each file in bytes: more than the largest numbers need.
-const LENGTH: usize = 128;
+const FILE_LENGTH: usize = 128;
 
 impl Timeline {
     /// Returns the parts of a downtime that ends `now`. `start` is when the start of the guest began; one that was only paused
@@ -44,26 +44,26 @@ impl Downtimes {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// The guest must stop or pause on the source.
+    /// Records that the source is about to stop or pause the guest.
     pub(super) fn begin(&self, id: InstanceId) {
         self.lock().insert(id, Timeline { begun: Instant::now(), down: None, copied: None });
     }
 
-    /// The source has stopped the guest.
+    /// Records that the source has stopped the guest.
     pub(super) fn down(&self, id: InstanceId) {
         if let Some(timeline) = self.lock().get_mut(&id) {
             timeline.down = Some(Instant::now());
         }
     }
 
-    /// The last changes of the guest are here.
+    /// Records that the guest's last changes have arrived.
     pub(super) fn copied(&self, id: InstanceId) {
         if let Some(timeline) = self.lock().get_mut(&id) {
             timeline.copied = Some(Instant::now());
         }
     }
 
-    /// The move has failed, or the guest had ended by itself.
+    /// Discards the measurement, because the move has failed or the guest had stopped by itself.
     pub(super) fn forget(&self, id: InstanceId) {
         self.lock().remove(&id);
     }
@@ -73,7 +73,7 @@ impl Downtimes {
         self.lock().contains_key(&id)
     }
 
-    /// The guest is running, either after a start that began at `start` or because it has resumed.
+    /// Records that the guest is running, either after a start that began at `start` or because it has resumed.
     pub fn end(&self, ctx: &Context, instance: &Instance, start: Option<Instant>) {
         let moved = self.lock().remove(&instance.id);
         let id = instance.id;
@@ -85,36 +85,36 @@ impl Downtimes {
         match (moved, start) {
             // The next move of a VM does not restart it, even if this one has.
             (Some(moved), _) if is_container || moved.down.is_none() => {
-                keep(pools, id, moved.parts(start, Instant::now()));
+                save(pools, id, moved.parts(start, Instant::now()));
             }
             (None, Some(start)) if is_container => {
-                keep(pools, id, Downtime { start_ms: Some(millis(start.elapsed())), ..known(pools, id) });
+                save(pools, id, Downtime { start_ms: Some(millis(start.elapsed())), ..known(pools, id) });
             }
             (Some(_) | None, _) => {}
         }
     }
 }
 
-/// The guest has shut down here, which took so long.
+/// Records how long a container took to shut down on this member.
 pub fn stopped(pools: &Pools, instance: &Instance, took: Duration) {
     if instance.spec.kind == Kind::Container {
-        keep(pools, instance.id, Downtime { stop_ms: Some(millis(took)), ..known(pools, instance.id) });
+        save(pools, instance.id, Downtime { stop_ms: Some(millis(took)), ..known(pools, instance.id) });
     }
 }
 
-/// Returns what is known of the guest.
+/// Returns the recorded durations of a guest.
 pub fn known(pools: &Pools, id: InstanceId) -> Downtime {
     let text = fs::read(directory(pools).join(id.to_string())).unwrap_or_default();
     serde_json::from_slice(&text).unwrap_or_default()
 }
 
-/// Forgets a guest that is not here any more.
+/// Removes the record of a guest that has left this member.
 pub fn remove(pools: &Pools, id: InstanceId) {
-    // There may be none.
+    // The file may not exist.
     let _ = fs::remove_file(directory(pools).join(id.to_string()));
 }
 
-fn keep(pools: &Pools, id: InstanceId, known: Downtime) {
+fn save(pools: &Pools, id: InstanceId, known: Downtime) {
     let directory = directory(pools);
     let text = serde_json::to_vec(&known).unwrap_or_default();
     let kept = fs::create_dir_all(&directory).and_then(|()| overwrite(&directory.join(id.to_string()), text));
@@ -123,11 +123,11 @@ fn keep(pools: &Pools, id: InstanceId, known: Downtime) {
     }
 }
 
-/// Writes over the old text, with blanks to a fixed length. A file that is truncated instead waits for its last write, and
-/// ext4 then sends it to the disk at once: the start of a guest would wait for both.
+/// Overwrites the file in place, padded with spaces to a fixed length. Truncating it would wait for its previous write,
+/// and ext4 would then flush it at once. Both would delay the start of a guest.
 fn overwrite(file: &Path, mut text: Vec<u8>) -> io::Result<()> {
     block_in_place(|| {
-        text.resize(text.len().max(LENGTH), b' ');
+        text.resize(text.len().max(FILE_LENGTH), b' ');
         File::options().write(true).create(true).truncate(false).open(file)?.write_all(&text)
     })
 }

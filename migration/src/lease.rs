@@ -2,7 +2,7 @@
 //! those of [`crate::lease::rules`].
 //!
 //! ```text
-//!  peer::heartbeat --grant, renew--> Leases <--permission-- agent::guarded --orders--> guard, a process of its own
+//!  peer::heartbeat --grant, renew--> Leases <--permission-- failover::fencing --orders--> guard, a process of its own
 //!  controller::failover ---take, allow--^
 //! ```
 
@@ -47,17 +47,19 @@ impl Leases {
 
     /// Grants a lease to a member, if this one leads.
     pub fn grant(&self, node: NodeId, standing: &Standing) -> Option<Grant> {
-        let leads = standing.leader == Some(standing.me);
-        let age = standing.last_contact.filter(|_| leads)?;
+        if standing.leader != Some(standing.me) {
+            return None;
+        }
+        let age = standing.last_contact?;
         self.grants().grant(node, standing.term, age, Instant::now())
     }
 
-    /// Takes over this member's lease, which it has asked for when the host was up for so long.
+    /// Renews this member's lease. `asked` is the host's uptime when the lease was requested.
     pub fn renew(&self, grant: Grant, asked: Duration) {
         self.own().renew(grant, asked);
     }
 
-    /// Sets a short time limit, for a program that does not know how long its last lease was. Nothing starts meanwhile.
+    /// Assumes a short lease, for a new agent that does not know when its last lease ends. No guest starts under it.
     pub(crate) fn assume(&self, limit: Duration) {
         let lease_ms = u64::try_from(limit.as_millis()).unwrap_or(0);
         self.own().renew(Grant { lease_ms, length_ms: lease_ms, version: Version(u64::MAX) }, host_info::uptime());
@@ -68,7 +70,7 @@ impl Leases {
         self.own().permission(host_info::uptime())
     }
 
-    /// How long the host is up when those guests have to be dead.
+    /// Returns the host uptime at which the guarded guests must be dead.
     pub(crate) fn killed_at(&self) -> Option<Duration> {
         self.own().killed_at()
     }

@@ -7,7 +7,7 @@ use basalt_model::{ClusterState, InstanceId};
 use basalt_runtime::metrics::buckets;
 use prometheus::{Histogram, IntCounter, IntGaugeVec, Opts, Registry};
 
-/// Upper bounds for seconds without a guest, and for numbers of rounds.
+/// Histogram buckets for the downtime in seconds, and for the number of precopy rounds.
 const DOWNTIMES: [f64; 10] = [0.1, 0.25, 0.5, 1.0, 2.0, 4.0, 8.0, 15.0, 30.0, 60.0];
 
 const ROUNDS: [f64; 6] = [1.0, 2.0, 3.0, 4.0, 8.0, 16.0];
@@ -24,9 +24,6 @@ pub struct Metrics {
 
 impl Metrics {
     /// Creates and registers the metrics.
-    ///
-    /// # Errors
-    /// A name is already registered.
     pub fn register(registry: &Registry, failures: IntCounter) -> prometheus::Result<Self> {
         let standby_age = IntGaugeVec::new(
             Opts::new("basalt_standby_age_seconds", "Age of each standby copy that this member keeps."),
@@ -51,7 +48,7 @@ impl Metrics {
         })
     }
 
-    /// Takes over how old this member's standby copies are.
+    /// Replaces the reported ages of this member's standby copies.
     pub fn set_standby_ages(&self, view: &ClusterState, ages: &BTreeMap<InstanceId, Duration>) {
         self.standby_age.reset();
         for (id, age) in ages {

@@ -2,9 +2,9 @@
 //! snapshots of several volumes only match if nothing is written between them. Containers are frozen. A pool that
 //! copies file by file does most of that beforehand, into a [`Draft`].
 //!
-//! A guest is paused for one caller at a time. Otherwise the first to finish would resume it in the middle of the next
-//! one's work. Its own task skips it meanwhile: it would report that someone has paused the guest. Each paused guest is
-//! recorded in a file, so that the next agent resumes it if this one is killed.
+//! A guest is paused for one caller at a time. Otherwise the first caller to finish would resume it during the work of
+//! the next. The instance's own task skips it meanwhile, so that the pause is not reported. Each paused guest has a
+//! marker file, so that the next agent resumes it if this one is killed.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -29,7 +29,7 @@ pub struct LockedVolumes {
 }
 
 impl LockedVolumes {
-    /// Waits for the volumes. A copy may hold one for a long time, so nothing is paused yet.
+    /// Locks the volumes. A copy may hold a lock for a long time, so no guest is paused yet.
     pub async fn lock(
         ctx: &Context,
         view: &ClusterState,
@@ -58,7 +58,7 @@ impl LockedVolumes {
         if present.len() == self.snapshots.len() {
             return Ok(());
         }
-        // The guests have run since an interrupted attempt took these.
+        // Remove the snapshots of an interrupted attempt: the guests have run since then.
         for (store, volume, snapshot) in present {
             store.snapshots.remove(volume, snapshot).await?;
         }
@@ -81,16 +81,16 @@ impl LockedVolumes {
     }
 }
 
-/// Snapshots of locked volumes, for which all is done that does not need a pause.
+/// Snapshots of locked volumes, with all work done that needs no pause.
 #[derive(Debug)]
 pub(crate) struct PreparedSnapshots {
-    /// Those that their pools take while the guests are paused.
+    /// Snapshots that their pools take entirely while the guests are paused.
     direct: Vec<(Store, VolumeId, SnapshotId)>,
     drafts: Vec<(Box<dyn Draft>, SnapshotId)>,
 }
 
 impl PreparedSnapshots {
-    /// Copies the files of the volumes while their `guests` run, where a snapshot is such a copy.
+    /// In pools that take snapshots by copying files, makes a draft copy while the `guests` still run.
     pub(crate) async fn new(
         ctx: &Context,
         guests: &[&Instance],
@@ -111,7 +111,7 @@ impl PreparedSnapshots {
         Ok(prepared)
     }
 
-    /// Takes them in one pause of the guests. Must not be cancelled. After an error, some of them may exist.
+    /// Takes the snapshots in one pause of the guests. Must not be cancelled. After an error, some snapshots may exist.
     pub(crate) async fn take(self, agent: &Arc<dyn Agent>, guests: &[&Instance]) -> Result<(), StepError> {
         let PreparedSnapshots { direct, drafts } = self;
         let capture = async {
@@ -124,7 +124,7 @@ impl PreparedSnapshots {
             }
             Ok(exact)
         };
-        // Writing them to disk takes long, and needs no pause.
+        // Syncing the drafts to disk is slow, and needs no pause.
         for (draft, snapshot) in in_one_pause(agent, guests, capture).await? {
             draft.into_snapshot(snapshot).await?;
         }
@@ -132,7 +132,7 @@ impl PreparedSnapshots {
     }
 }
 
-/// See [`Freezer`](basalt_transfer::volume::Freezer).
+/// Brings a draft up to date while the volume's writers are paused. See [`Freezer`](basalt_transfer::volume::Freezer).
 pub async fn catch_up(
     agent: Arc<dyn Agent>,
     volume: VolumeId,
@@ -215,7 +215,7 @@ pub async fn while_paused<T>(
 ) -> Result<T, StepError> {
     let ctx = agent.migration();
     let mut locks = Vec::new();
-    // All callers have them in the order of their ids, so nobody waits in a circle.
+    // All callers lock the guests in the order of their ids, which prevents deadlocks.
     for guest in guests {
         locks.push(ctx.paused.lock(guest.id).await);
     }
@@ -223,7 +223,7 @@ pub async fn while_paused<T>(
     let mut failed = None;
     for guest in guests {
         let ran = pause(ctx, guest).await;
-        // One that could not be paused may be paused nevertheless.
+        // A guest may be paused even though the call failed, so it is resumed, too.
         running.extend((!matches!(ran, Ok(false))).then_some(guest.id));
         failed = failed.or(ran.err());
     }
@@ -241,7 +241,7 @@ pub async fn while_paused<T>(
 
 /// Resumes the guests that a killed agent left paused.
 pub async fn resume_all(ctx: &Context) {
-    for id in marked(ctx) {
+    for id in marked_guests(ctx) {
         // Another member may already have requested snapshots for a standby copy.
         let _lock = ctx.paused.lock(id).await;
         tracing::info!(instance = %id, "resuming the guest: a snapshot was interrupted");
@@ -253,11 +253,12 @@ pub async fn resume_all(ctx: &Context) {
 /// the view may be stale: the markers stay for [`resume_all`].
 pub async fn thaw_containers(ctx: &Context) {
     let view = ctx.cluster.view();
-    for id in marked(ctx) {
+    for id in marked_guests(ctx) {
         let Some(guest) = view.instances.get(&id).filter(|guest| guest.spec.kind == Kind::Container) else { continue };
         let may_run = !guest.is_guarded() && !view.is_fenced(ctx.me) && guest.run.intent != Intent::Frozen;
         let _lock = ctx.paused.lock(id).await;
-        if let Some(driver) = ctx.drivers.of(guest).filter(|_| may_run)
+        if may_run
+            && let Some(driver) = ctx.drivers.of(guest)
             && let Err(error) = driver.resume(id).await
         {
             tracing::debug!(instance = %id, %error, "cannot thaw the container yet");
@@ -265,7 +266,7 @@ pub async fn thaw_containers(ctx: &Context) {
     }
 }
 
-fn marked(ctx: &Context) -> Vec<InstanceId> {
+fn marked_guests(ctx: &Context) -> Vec<InstanceId> {
     let notes = fs::read_dir(directory(ctx)).into_iter().flatten().flatten();
     notes.filter_map(|note| note.file_name().to_string_lossy().parse().ok()).collect()
 }
@@ -285,7 +286,7 @@ async fn pause(ctx: &Context, guest: &Instance) -> Result<bool, StepError> {
     let noted = fs::create_dir_all(&directory).and_then(|()| fs::write(directory.join(name), ""));
     noted.map_err(|error| format!("cannot record in {} that the guest is paused: {error}", directory.display()))?;
     match driver.pause(guest.id).await {
-        // It has ended meanwhile.
+        // The guest may have stopped meanwhile.
         Ok(()) | Err(Error::NotRunning { .. } | Error::NotFound { .. }) => Ok(true),
         Err(error) => Err(error.into()),
     }
@@ -296,7 +297,7 @@ async fn resume(ctx: &Context, id: InstanceId) {
     let view = ctx.cluster.view();
     let is_ours = |guest: &&Instance| {
         // A container that is being moved has to run in order to shut down.
-        let may_run = guest.placement.is_tended() || guest.spec.kind == Kind::Container;
+        let may_run = guest.placement.is_supervised() || guest.spec.kind == Kind::Container;
         may_run && guest.placement.owner().is_some_and(|(owner, _)| owner == ctx.me)
     };
     let guest = view.instances.get(&id).filter(is_ours).filter(|guest| guest.run.intent != Intent::Frozen);

@@ -11,7 +11,7 @@ use basalt_step::StepError;
 use crate::context::Context;
 use crate::precopy::convergence::{Next, Rounds};
 
-/// The rounds that this member makes for one move.
+/// The precopy rounds of one move on this member.
 pub(super) struct Copying<'a> {
     ctx: &'a Context,
     volume: VolumeId,
@@ -22,7 +22,7 @@ pub(super) struct Copying<'a> {
 }
 
 impl<'a> Copying<'a> {
-    /// Before the first round.
+    /// Starts to count rounds. Call it before the first round.
     pub(super) fn begin(ctx: &'a Context, volume: VolumeId, budget: Option<Duration>) -> Self {
         ctx.pools.transfers.count(volume, transfer::Rounds::default());
         Copying { ctx, volume, budget, rounds: Rounds::new(budget), count: 0 }
@@ -33,18 +33,16 @@ impl<'a> Copying<'a> {
         self.count
     }
 
-    /// Shows that another round has ended, which took so long.
+    /// Records a finished round and its duration.
     pub(super) fn add(&mut self, took: Duration) {
         self.count += 1;
         tracing::debug!(volume = %self.volume, round = self.count, ?took, "precopy round finished");
         self.ctx.pools.transfers.count(self.volume, transfer::Rounds { count: self.count, last: took });
     }
 
-    /// Adds a round, and returns whether the guest can be stopped now, or paused. If not, another one follows.
-    ///
-    /// # Errors
-    /// It writes too much.
-    pub(super) fn is_enough(&mut self, took: Duration) -> Result<bool, StepError> {
+    /// Records a round, and returns whether the guest can be stopped or paused now. Fails if the guest writes too fast
+    /// for the downtime budget.
+    pub(super) fn is_ready_for_cutover(&mut self, took: Duration) -> Result<bool, StepError> {
         self.add(took);
         match self.rounds.next(took) {
             Next::Round => Ok(false),

@@ -1,7 +1,7 @@
 //! Source side of the move of a running instance: stops the guest once the target has nearly everything.
 //!
-//! **Failure.** If the agent is killed, it stops what still runs. If the move is aborted, for example because the guest cannot
-//! be stopped, the next pass starts the guest again, or finds that it still runs.
+//! **Failure.** If the agent is killed, the next agent stops the guest if it still runs. If the move is aborted, for
+//! example because the guest cannot be stopped, the next pass starts the guest again, or finds that it still runs.
 
 pub mod vm;
 
@@ -21,13 +21,13 @@ pub async fn pass(ctx: &Context, view: &ClusterState, instance: &Instance, movin
     let target_epoch = moving.target_epoch;
     match moving.stage() {
         Some(LiveStage::Stopping) => {}
-        // While the VM is sent, its task leaves it alone: see `vm`.
+        // The instance's task is skipped while a VM is sent (see `vm`), so this stage was left by an earlier agent.
         Some(LiveStage::Paused) => {
             abort(ctx, OutgoingId { id, target_epoch }, "the agent of the source member was restarted").await;
             return Pass::Again;
         }
         // This member was thought to be lost. Its guest has ended with its lease, or the operator has turned it off.
-        Some(LiveStage::Lost) => return end(ctx, instance).await,
+        Some(LiveStage::Lost) => return kill(ctx, instance).await,
         Some(LiveStage::Copying | LiveStage::Stopped | LiveStage::Sent) | None => return Pass::Done,
     }
     let command = match stop(ctx, view, instance).await {
@@ -45,7 +45,7 @@ pub async fn pass(ctx: &Context, view: &ClusterState, instance: &Instance, movin
 }
 
 /// Kills a guest that another member takes over.
-async fn end(ctx: &Context, instance: &Instance) -> Pass {
+async fn kill(ctx: &Context, instance: &Instance) -> Pass {
     let Some(driver) = ctx.drivers.of(instance) else { return Pass::Done };
     match driver.stop(instance.id, StopMode { force: true, timeout_secs: None }).await {
         Ok(()) | Err(basalt_driver::Error::NotFound { .. }) => Pass::Done,

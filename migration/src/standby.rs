@@ -2,12 +2,12 @@
 //!
 //! ```text
 //!  owner                                             member that keeps a copy
-//!                                                    keep: the interval is over
+//!                                                    schedule: the interval is over
 //!  send: locks the volume, takes a snapshot <-fetch- round: asks for what has changed since the last state
 //!        and keeps it until the next request ------> the copy has another state, all at once
 //! ```
-//! The cluster's state says who keeps copies, and [`Copies`](basalt_pools::standby_copies::Copies) how old they are. A move to such a
-//! member begins with its copy: see [`begin()`].
+//! The cluster state records which members keep copies, and [`Copies`](basalt_pools::standby_copies::Copies) records
+//! their age. A move to such a member is seeded from its copy: see [`begin()`].
 //!
 //! **Invariants.** A copy is a volume with an [id](basalt_model::VolumeId::standby) of its own. No guest uses it, and the pass
 //! over all pools removes it once its member is not to keep it any more. A complete state is always there: pools replace the

@@ -25,7 +25,7 @@ pub(super) struct Timeline {
 #[derive(Debug, Default)]
 pub struct Arrived(pub(super) Mutex<BTreeMap<InstanceId, Epoch>>);
 
-/// Guests that the guard knows.
+/// Guests that the guard process has received in its latest order.
 #[derive(Debug, Default)]
 pub struct Guarded {
     pub(super) guests: Mutex<BTreeSet<InstanceId>>,

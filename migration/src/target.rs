@@ -26,15 +26,15 @@ use basalt_storage::{NewVolume, Point, Progress, Selection, Store};
 use basalt_transfer::volume::{self, Source, snapshots};
 
 use self::volumes::MovingVolumes;
-use crate::context::{Agent, Context, over};
+use crate::context::{Agent, Context, until_move_ends};
 use crate::failover::{preserve, takeover};
 use crate::precopy::Copying;
 use crate::standby;
 
 /// How often to poll the source of a VM for progress.
-const POLL: Duration = Duration::from_secs(1);
-/// How long its number of rounds may take to learn in the end, when the VM is still paused.
-const TIMEOUT: Duration = Duration::from_millis(300);
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
+/// Time limit for the final query of the source's round count, during which the VM is still paused.
+const ROUND_COUNT_TIMEOUT: Duration = Duration::from_millis(300);
 
 /// Runs one pass for an instance that is being moved here.
 pub async fn pass(agent: &Arc<dyn Agent>, view: &StateView, instance: &Instance, moving: &Move) -> Pass {
@@ -42,8 +42,8 @@ pub async fn pass(agent: &Arc<dyn Agent>, view: &StateView, instance: &Instance,
     let Some(_permit) = agent.creation_permit().await else { return Pass::Done };
     // Another instance of its group may commit at any time after that.
     let has_arrived = ctx.arrived.contains(instance.id, moving.target_epoch);
-    let landed = if has_arrived { Ok(()) } else { land(agent, view, instance, moving).await };
-    let command = match landed {
+    let received = if has_arrived { Ok(()) } else { receive_instance(agent, view, instance, moving).await };
+    let command = match received {
         Ok(()) if !ctx.arrived.completes_group(view, instance, moving.target_epoch) => return Pass::Done,
         Ok(()) if moving.stage() == Some(LiveStage::Lost) => {
             match takeover::complete(ctx, view, instance, moving).await {
@@ -95,7 +95,12 @@ pub async fn pass(agent: &Arc<dyn Agent>, view: &StateView, instance: &Instance,
     }
 }
 
-async fn land(agent: &Arc<dyn Agent>, view: &StateView, instance: &Instance, moving: &Move) -> Result<(), StepError> {
+async fn receive_instance(
+    agent: &Arc<dyn Agent>,
+    view: &StateView,
+    instance: &Instance,
+    moving: &Move,
+) -> Result<(), StepError> {
     let ctx = agent.migration();
     match moving.stage() {
         Some(LiveStage::Sent) => return vm::settle(ctx, instance).await,
@@ -113,7 +118,7 @@ async fn land(agent: &Arc<dyn Agent>, view: &StateView, instance: &Instance, mov
     }
     let old_pool = view.root_pool(&instance.project, &instance.spec).ok_or("the instance has no root disk")?;
     if moving.from == ctx.me && old_pool == root.pool {
-        // What follows would remove it as a leftover.
+        // The steps below would remove the volume as a leftover.
         return Err("its root volume is already in this storage pool".into());
     }
     let is_shared = view.shares_root(instance, moving);
@@ -121,15 +126,17 @@ async fn land(agent: &Arc<dyn Agent>, view: &StateView, instance: &Instance, mov
         // A member that cannot reach the pool must not become the owner.
         store.volumes.space().await?;
     }
-    let has = is_shared || has_root(ctx, view, instance, moving, &store).await?;
-    let mut carried = MovingVolumes::find(&**agent, view, instance, moving).await?;
-    if !(has && carried.are_here()) && matches!(moving.stage(), Some(LiveStage::Stopping | LiveStage::Stopped)) {
-        // The guest would be down for all that time.
+    let has_copy = is_shared || has_root(ctx, view, instance, moving, &store).await?;
+    let mut moving_volumes = MovingVolumes::find(&**agent, view, instance, moving).await?;
+    if !(has_copy && moving_volumes.are_here())
+        && matches!(moving.stage(), Some(LiveStage::Stopping | LiveStage::Stopped))
+    {
+        // The guest would be down for the whole transfer.
         return Err(Move::TARGET_RESTARTED.into());
     }
-    carried.seed(view, instance).await?;
+    moving_volumes.seed(view, instance).await?;
     if moving.stage() != Some(LiveStage::Lost) {
-        carried.check_space().await?;
+        moving_volumes.check_space().await?;
     }
     tracing::info!(instance = %instance.name, from = %moving.from, "moving here");
     let source = Source {
@@ -141,34 +148,41 @@ async fn land(agent: &Arc<dyn Agent>, view: &StateView, instance: &Instance, mov
         runs: false,
     };
     let to = layout::root_volume(view, instance, moving.target_epoch, &root);
-    // Changed in place, a volume is gone if that is interrupted, and nobody would look for its snapshots.
+    // An interrupted in-place update loses the volume and orphans its snapshots, so it is allowed only without
+    // snapshots.
     let to = NewVolume { idle: source.selection.snapshots.is_empty(), ..to };
-    let has = has || standby::begin(ctx, view, instance, (&store, &root.pool), &to).await?;
+    let has_copy = has_copy || standby::begin(ctx, view, instance, &store, &root.pool, &to).await?;
     if moving.stage() == Some(LiveStage::Lost) {
-        return if has && carried.are_here() {
+        return if has_copy && moving_volumes.are_here() {
             Ok(())
         } else {
             Err("its standby copy on this member is incomplete".into())
         };
     }
     let incoming_volume = IncomingVolume { ctx, moving, store: &store, pool: &root.pool, to: &to, is_shared };
-    let has = match moving.live {
+    let has_copy = match moving.live {
         Some(live) if live.stage == LiveStage::Copying => {
-            // Before anything is copied, in vain.
+            // Check this first, so that nothing is copied in vain.
             let keeps_memory = keeps_memory(ctx, instance, moving, live).await?;
-            // The engine knows what changes on the disk of a VM, and need not look for it like another round here.
-            let is_helped = keeps_memory && ctx.vms.rounds(moving.from, instance.id).await.is_some();
-            let budget = live.budget_ms.filter(|_| !keeps_memory).map(Duration::from_millis);
+            // The source's engine tracks changes to a VM's disk, so one round here is enough.
+            let engine_tracks_changes = keeps_memory && ctx.vms.rounds(moving.from, instance.id).await.is_some();
+            let budget = if keeps_memory { None } else { live.budget_ms.map(Duration::from_millis) };
             let rounds = incoming_volume
-                .rounds(Source { runs: true, ..source.clone() }, budget, is_helped, has, &mut carried)
+                .rounds(
+                    Source { runs: true, ..source.clone() },
+                    budget,
+                    engine_tracks_changes,
+                    has_copy,
+                    &mut moving_volumes,
+                )
                 .await?;
             if keeps_memory && incoming_volume.stage() == Some(LiveStage::Copying) {
-                vm::take_over(agent, instance, moving, incoming_volume.paused_and_over(rounds)).await?;
+                vm::take_over(agent, instance, moving, incoming_volume.watch_cutover(rounds)).await?;
                 let settled = async {
                     incoming_volume.ready().await?;
                     vm::settle(ctx, instance).await
                 };
-                let all = tokio::time::timeout(TIMEOUT, incoming_volume.with_those_there(rounds));
+                let all = tokio::time::timeout(ROUND_COUNT_TIMEOUT, incoming_volume.total_rounds(rounds));
                 let (settled, all) = tokio::join!(settled, all);
                 settled?;
                 observe(ctx, all.unwrap_or(rounds));
@@ -178,12 +192,12 @@ async fn land(agent: &Arc<dyn Agent>, view: &StateView, instance: &Instance, mov
             incoming_volume.stop().await?;
             true
         }
-        Some(_) | None => has,
+        Some(_) | None => has_copy,
     };
-    incoming_volume.complete(&source, has, &mut carried).await
+    incoming_volume.complete(&source, has_copy, &mut moving_volumes).await
 }
 
-/// Whether this member has the root volume from this move already. Any other one is removed.
+/// Whether this member already has the root volume from this move. An older copy is removed.
 async fn has_root(
     ctx: &Context,
     view: &StateView,
@@ -214,7 +228,7 @@ async fn keeps_memory(ctx: &Context, instance: &Instance, moving: &Move, live: L
     }
     match vm::described(ctx, instance, moving).await {
         Ok(_) => Ok(true),
-        Err(why) if live.may_restart && !why.passes() => {
+        Err(why) if live.may_restart && !why.is_transient() => {
             tracing::info!(instance = %instance.name, %why, "the move will restart the VM");
             Ok(false)
         }
@@ -242,20 +256,25 @@ impl IncomingVolume<'_> {
         InstanceId(self.to.id.0)
     }
 
-    /// Fetches the volume, or what is missing if this member `has` it, and the `carried` volumes.
-    async fn fetch(&self, source: &Source, has: bool, carried: &mut MovingVolumes<'_>) -> Result<(), StepError> {
+    /// Fetches the volume, or what is missing if this member `has_copy` it, and the `moving_volumes` volumes.
+    async fn fetch(
+        &self,
+        source: &Source,
+        has_copy: bool,
+        moving_volumes: &mut MovingVolumes<'_>,
+    ) -> Result<(), StepError> {
         let ctx = self.ctx;
         let progress = Progress::new();
         let all = async {
             if !self.is_shared {
-                volume::bring(&ctx.transfers, source, self.store, self.pool, self.to, has, &progress).await?;
+                volume::bring(&ctx.transfers, source, self.store, self.pool, self.to, has_copy, &progress).await?;
             }
-            carried.fetch(source.runs).await
+            moving_volumes.fetch(source.runs).await
         };
         tokio::select! {
             brought = all => brought,
             // The source is lost, for example. A transfer alone would wait minutes for it.
-            () = over(ctx, self.id(), self.moving.target_epoch) => Err(StepError::Overtaken),
+            () = until_move_ends(ctx, self.id(), self.moving.target_epoch) => Err(StepError::Overtaken),
         }
     }
 
@@ -265,22 +284,22 @@ impl IncomingVolume<'_> {
         source: Source,
         budget: Option<Duration>,
         once: bool,
-        mut has: bool,
-        carried: &mut MovingVolumes<'_>,
+        mut has_copy: bool,
+        moving_volumes: &mut MovingVolumes<'_>,
     ) -> Result<u64, StepError> {
         let mut copying = Copying::begin(self.ctx, self.to.id, budget);
         loop {
             let begun = Instant::now();
-            self.fetch(&source, has, &mut *carried).await?;
-            has = true;
-            if copying.is_enough(begun.elapsed())? || once {
+            self.fetch(&source, has_copy, &mut *moving_volumes).await?;
+            has_copy = true;
+            if copying.is_ready_for_cutover(begun.elapsed())? || once {
                 return Ok(copying.count());
             }
         }
     }
 
     /// Adds the rounds in which the source copies changes to a VM's disk, and shows the total.
-    async fn with_those_there(&self, here: u64) -> u64 {
+    async fn total_rounds(&self, here: u64) -> u64 {
         let ctx = self.ctx;
         let there = ctx.vms.rounds(self.moving.from, self.id()).await.filter(|there| there.count > 0);
         let Some(Rounds { count, last }) = there else { return here };
@@ -289,43 +308,48 @@ impl IncomingVolume<'_> {
     }
 
     /// Fetches what is left once the guest is down.
-    async fn complete(&self, source: &Source, has: bool, carried: &mut MovingVolumes<'_>) -> Result<(), StepError> {
+    async fn complete(
+        &self,
+        source: &Source,
+        has_copy: bool,
+        moving_volumes: &mut MovingVolumes<'_>,
+    ) -> Result<(), StepError> {
         let downtimes = &self.ctx.downtimes;
         let id = self.id();
         if self.moving.live.is_some() {
             self.ready().await?;
             match self.stage() {
                 Some(_) => downtimes.down(id),
-                // It has ended by itself, and stays like that.
+                // The guest has stopped by itself, and stays stopped.
                 None => downtimes.forget(id),
             }
         }
-        self.fetch(source, has, carried).await?;
+        self.fetch(source, has_copy, moving_volumes).await?;
         downtimes.copied(id);
         Ok(())
     }
 
-    /// Has the source stop the guest.
+    /// Asks the source to stop the guest.
     async fn stop(&self) -> Result<(), StepError> {
         self.ctx.downtimes.begin(self.id());
         let id = self.id();
         let target_epoch = self.moving.target_epoch;
         let stop = InstanceCommand::AdvanceMove { id, target_epoch, stage: LiveStage::Stopping };
         match self.ctx.cluster.propose(Command::Instance(stop)).await {
-            // It has ended by itself, or the move is over.
+            // A rejection means that the guest has stopped by itself, or that the move has ended.
             Ok(_) | Err(ProposeError::Rejected(_)) => Ok(()),
             Err(error) => Err(error.into()),
         }
     }
 
-    /// What happens to the guest now.
+    /// Returns the current stage of the live migration.
     fn stage(&self) -> Option<LiveStage> {
         self.ctx.cluster.view().instances.get(&self.id())?.placement.moving()?.stage()
     }
 
-    /// Shows how often the source copies a VM's disk after the `rounds` here, records when the VM is paused there, and
-    /// buffers its packets from then on. Returns once the move has ended in another way.
-    async fn paused_and_over(&self, rounds: u64) {
+    /// Publishes the source's disk rounds after the `rounds` made here, records when the VM is paused on the source,
+    /// and buffers its packets from then on. Returns when the move leaves the cluster state.
+    async fn watch_cutover(&self, rounds: u64) {
         let ctx = self.ctx;
         let id = self.id();
         let paused = async {
@@ -337,18 +361,18 @@ impl IncomingVolume<'_> {
             if view.instances.get(&id).is_some_and(|instance| instance.run.intent != Intent::Frozen) {
                 self.ctx.downtimes.begin(id);
             }
-            if self.stage().is_some_and(LiveStage::rests) {
+            if self.stage().is_some_and(LiveStage::is_guest_halted) {
                 vm::keep_packets(ctx, id).await;
             }
         };
         let shown = async {
             while self.stage() == Some(LiveStage::Copying) {
-                tokio::time::sleep(POLL).await;
-                self.with_those_there(rounds).await;
+                tokio::time::sleep(POLL_INTERVAL).await;
+                self.total_rounds(rounds).await;
             }
             std::future::pending::<()>().await;
         };
-        let ended = async { tokio::join!(paused, over(ctx, id, self.moving.target_epoch)) };
+        let ended = async { tokio::join!(paused, until_move_ends(ctx, id, self.moving.target_epoch)) };
         tokio::select! {
             ((), ()) = ended => {}
             () = shown => {}

@@ -26,9 +26,9 @@ use self::order::Settings;
 
 const PERIOD: Duration = Duration::from_secs(2);
 /// Shortest and longest time between two orders with the same configuration. Authorities limit the rate of failures.
-const PAUSES: (Duration, Duration) = (Duration::from_secs(20 * 60), Duration::from_secs(6 * 3600));
-/// Seconds before the end of a certificate that nobody renews from which there is a warning.
-const NOTICE: i64 = 14 * 86_400;
+const ORDER_INTERVALS: (Duration, Duration) = (Duration::from_secs(20 * 60), Duration::from_secs(6 * 3600));
+/// Seconds before its expiry at which a certificate without automatic renewal raises a warning.
+const EXPIRY_NOTICE_SECS: i64 = 14 * 86_400;
 
 /// Orders and renews the web certificate.
 pub(crate) struct WebCertificates {
@@ -51,12 +51,14 @@ impl WebCertificates {
         WebCertificates { cluster, https, clock, last: None }
     }
 
-    /// Orders a certificate if one is due. Returns what an administrator must know.
+    /// Orders a certificate if one is due. Returns the message of a warning, if there is a problem.
     async fn renew(&mut self, view: &StateView) -> Option<String> {
         let now = i64::try_from(self.clock.now().0 / 1_000_000).unwrap_or(i64::MAX);
         let is_served = view.members.values().any(|member| CORE_WEB_ADDRESS.of(&member.config).is_some());
         let held = view.secrets.web.as_ref();
-        let Some(settings) = Settings::of(&view.config) else { return expiry(held.filter(|_| is_served)?, now) };
+        let Some(settings) = Settings::of(&view.config) else {
+            return if is_served { expiry_warning(held?, now) } else { None };
+        };
         if !held.is_none_or(|held| is_due(held, &settings.order(), now)) {
             return None;
         }
@@ -70,16 +72,16 @@ impl WebCertificates {
         Some(format!("cannot obtain a certificate for {}: {why}", settings.domain))
     }
 
-    /// Places an order, unless the last one is too recent. Returns the error of the last one.
+    /// Places an order, unless the last one is too recent. Returns the error of the latest order.
     async fn attempt(&mut self, config: Generation, settings: &Settings) -> Option<String> {
         let last = self.last.as_ref().filter(|last| last.config == config);
         if let Some(last) = last.filter(|last| last.ended.elapsed() < last.pause) {
             return last.error.clone();
         }
         let failed = last.filter(|last| last.error.is_some());
-        let pause = failed.map_or(PAUSES.0, |last| (last.pause * 2).min(PAUSES.1));
+        let pause = failed.map_or(ORDER_INTERVALS.0, |last| (last.pause * 2).min(ORDER_INTERVALS.1));
         let error = Box::pin(order::place(&*self.cluster, self.https.clone(), settings)).await.err();
-        // The text is the authority's, and goes into the replicated state.
+        // Truncate the text: it comes from the authority, and is stored in the replicated state.
         let error: Option<String> = error.map(|error| format!("{error:#}").chars().take(600).collect());
         match &error {
             Some(error) => tracing::warn!(domain = settings.domain, error, "cannot obtain the web certificate"),
@@ -122,9 +124,9 @@ fn is_due(held: &WebCertificate, order: &str, now: i64) -> bool {
 }
 
 /// Returns the warning about a certificate that is not renewed.
-fn expiry(held: &WebCertificate, now: i64) -> Option<String> {
+fn expiry_warning(held: &WebCertificate, now: i64) -> Option<String> {
     let until = validity(held)?.not_after;
-    (now >= until.timestamp() - NOTICE).then(|| {
+    (now >= until.timestamp() - EXPIRY_NOTICE_SECS).then(|| {
         let day = until.to_datetime().date();
         format!("the web certificate is valid until {day}: run `basalt cluster update-web-certificate`, or set {ACME_DOMAIN}")
     })
@@ -153,7 +155,7 @@ mod tests {
     #[test]
     fn expiry_is_announced_two_weeks_ahead() {
         let (held, day) = quarter();
-        assert_eq!(expiry(&held, day(75)), None);
-        assert!(expiry(&held, day(76)).unwrap().contains("valid until 2030-04-01"));
+        assert_eq!(expiry_warning(&held, day(75)), None);
+        assert!(expiry_warning(&held, day(76)).unwrap().contains("valid until 2030-04-01"));
     }
 }

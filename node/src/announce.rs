@@ -19,19 +19,19 @@ use basalt_runtime::host_info::HostInfo;
 use basalt_runtime::{Backoff, Shutdown};
 use tokio::sync::watch;
 
-/// Time between two looks at what the host offers virtual machines.
-const POLL: Duration = Duration::from_secs(2);
+/// Interval between two checks of the host's capabilities for virtual machines.
+const POLL_INTERVAL: Duration = Duration::from_secs(2);
 
 /// Capabilities of this host, known before its addresses are.
 #[derive(Debug, Clone, Default)]
 pub struct Abilities {
     pub host_info: HostInfo,
-    /// Engine versions by kind of guest, and that of the engine for microVMs by its name.
+    /// Engine versions, keyed by the kind of guest. The engine for microVMs is keyed by its own name.
     pub drivers: BTreeMap<String, String>,
     pub storage_drivers: BTreeMap<String, String>,
     /// Whether virtual machines are emulated.
     pub emulates: bool,
-    /// The engine of virtual machines. It is asked for their CPU only after startup, because that runs QEMU.
+    /// The driver of virtual machines. The CPU model is queried only after startup, because the query runs QEMU.
     pub vm_driver: Option<Arc<dyn InstanceDriver>>,
     /// Whether the kernel discards soft limits on memory.
     pub discards_soft_limits: bool,
@@ -52,14 +52,14 @@ impl Abilities {
             storage_drivers: self.storage_drivers.clone(),
             // Unknown until the switch has been queried.
             chassis: None,
-            // A cluster of a lower level refuses these, so `run` adds them.
+            // A cluster at a lower feature level refuses these fields, so `run` adds them later.
             emulates: false,
             offer: None,
             cpu: None,
         }
     }
 
-    /// Returns what virtual machines can have here now, if there can be any.
+    /// Returns the host's current capabilities for virtual machines; `None` if it cannot run any.
     fn offer(&self) -> Option<Offer> {
         self.drivers.contains_key(Kind::VirtualMachine.as_str()).then(|| offer::read(self.emulates))
     }
@@ -68,10 +68,10 @@ impl Abilities {
         self.vm_driver.as_ref()?.migratable()?.host_cpu().await
     }
 
-    /// Waits until the host offers something else than this.
-    async fn offers_other(&self, offer: Option<Offer>) {
+    /// Waits until the host's capabilities differ from `offer`.
+    async fn until_offer_changes(&self, offer: Option<Offer>) {
         while self.offer() == offer {
-            tokio::time::sleep(POLL).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
 }
@@ -89,7 +89,7 @@ pub async fn run(
     loop {
         let known = chassis.borrow_and_update().clone();
         let offer = abilities.offer();
-        if !notify(&*cluster, me, &abilities, known, offer, &shutdown).await {
+        if !announce_changes(&*cluster, me, &abilities, known, offer, &shutdown).await {
             return;
         }
         if !chassis_may_change && offer.is_none() {
@@ -98,13 +98,13 @@ pub async fn run(
         tokio::select! {
             () = shutdown.cancelled() => return,
             changed = chassis.changed(), if chassis_may_change => chassis_may_change = changed.is_ok(),
-            () = abilities.offers_other(offer), if offer.is_some() => {}
+            () = abilities.until_offer_changes(offer), if offer.is_some() => {}
         }
     }
 }
 
 /// Announces this member if anything changed. Returns false at shutdown.
-async fn notify(
+async fn announce_changes(
     cluster: &dyn Cluster,
     me: NodeId,
     abilities: &Abilities,

@@ -80,7 +80,7 @@ impl Credentials {
                 self.install(&identity).await?;
                 Stage::Retired
             }
-            // The last member that was behind has been removed. Any report ends the rotation.
+            // The last member that was behind has been removed. Repeating the report ends the rotation.
             Stage::Retired => Stage::Retired,
         };
         self.report(&identity, Progress { stage, ..progress.clone() }).await
@@ -108,7 +108,7 @@ impl Credentials {
         self.report(&identity, progress).await
     }
 
-    /// Forgets a rotation that the state has lost in a recovery, before this member has switched.
+    /// Abandons a rotation that a recovery has dropped from the state before this member switched certificates.
     async fn abandon(&self, state: &ClusterState, mut identity: NodeIdentity) -> anyhow::Result<()> {
         if identity.next.take().is_some() {
             identity.ca_certificate.clone_from(&state.secrets.ca_certificate);

@@ -5,4 +5,4 @@ pub mod raw;
 pub mod resolved;
 
 pub use raw::{Flags, Raw};
-pub use resolved::{Config, Engine, Mistakes};
+pub use resolved::{Config, ConfigErrors, Engine};

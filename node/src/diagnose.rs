@@ -36,10 +36,10 @@ pub use connections::OvnConnections;
 use tokio::time::timeout;
 
 /// Neither the configuration nor the switch names a southbound database.
-const UNKNOWN: &str = "this member knows no southbound database: set southbound under [ovn] in its basaltd.toml, \
+const NO_SOUTHBOUND: &str = "this member knows no southbound database: set southbound under [ovn] in its basaltd.toml, \
     or ovn-remote of its switch";
 /// Time limit for asking this host's switch for the address of the southbound database.
-const SWITCH: Duration = Duration::from_secs(2);
+const SWITCH_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Diagnostics of this member.
 pub struct Diagnostics {
@@ -66,13 +66,13 @@ impl Diagnostics {
     async fn remotes(&self) -> Option<String> {
         match (&self.options.southbound, &self.switch) {
             (Some(remotes), _) => Some(remotes.clone()),
-            (None, Some(switch)) => timeout(SWITCH, switch.facts()).await.ok()?.ok()?.remote,
+            (None, Some(switch)) => timeout(SWITCH_TIMEOUT, switch.facts()).await.ok()?.ok()?.remote,
             (None, None) => None,
         }
     }
 
     async fn southbound(&self, view: &StateView) -> Result<Southbound, String> {
-        let remotes = self.remotes().await.ok_or(UNKNOWN)?;
+        let remotes = self.remotes().await.ok_or(NO_SOUTHBOUND)?;
         self.links.southbound(view, &remotes).map_err(|e| chain(&e))
     }
 

@@ -47,7 +47,7 @@ const CHECKS: &[(&str, Check)] = &[
 
 /// Runs all checks of a host.
 pub async fn examine(host: Host, runner: &dyn CommandRunner) -> Checkup {
-    // Without systemd, nothing tells.
+    // Without systemd, the clock's synchronisation cannot be queried.
     let has_systemd = host.has("run/systemd/system");
     let clock = async { if has_systemd { Some(synchronisation(runner).await) } else { None } };
     let files = tokio::time::timeout(DEADLINE, spawn_blocking("host checks", move || files(&host)));
@@ -68,7 +68,7 @@ fn files(host: &Host) -> Checkup {
     for (name, check) in CHECKS {
         checkup.add(name, check(host));
     }
-    // The rules themselves can only be judged once there are networks.
+    // On a member, the agent checks the firewall rules themselves, against its networks.
     if !host.is_member {
         checkup.add("firewall", system::firewalls(host));
     }

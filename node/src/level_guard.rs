@@ -29,7 +29,7 @@ use tokio::time::{Instant, timeout, timeout_at};
 /// How long a request waits for the level to rise: enough for an election and two commits.
 const RISE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Time between two attempts to announce this member's level.
-const RETRY: Duration = Duration::from_millis(200);
+const RETRY_INTERVAL: Duration = Duration::from_millis(200);
 
 /// Whether this member has to wait. A host that is not in the state has no cluster yet, or is replaying the log after a
 /// join, which passes through the earlier levels of the cluster.
@@ -37,7 +37,7 @@ fn is_held_back(cluster: &dyn Cluster, view: &StateView) -> bool {
     view.feature_level < LEVEL_10 && view.members.contains_key(&cluster.standing().me)
 }
 
-async fn rise(cluster: &dyn Cluster) {
+async fn wait_for_rise(cluster: &dyn Cluster) {
     let mut view = cluster.view();
     while is_held_back(cluster, &view) {
         view = cluster.changed_since(view.version).await;
@@ -46,7 +46,7 @@ async fn rise(cluster: &dyn Cluster) {
 
 /// Runs `task` as soon as this member is not held back.
 pub(crate) async fn after_rise(cluster: Arc<dyn Cluster>, task: impl Future<Output = ()>) {
-    rise(&*cluster).await;
+    wait_for_rise(&*cluster).await;
     task.await;
 }
 
@@ -67,7 +67,7 @@ pub(crate) async fn announce_until_rise(cluster: &dyn Cluster) {
         if let Some(member) = view.members.get(&id)
             && member.announced.feature_level != FEATURE_LEVEL
         {
-            // The other fields stay as they are, because the cluster's level may not allow their present values.
+            // Keep the other fields as announced: the cluster's level may not allow their current values.
             let version = env!("CARGO_PKG_VERSION").to_owned();
             let announcement =
                 Box::new(Announcement { version, feature_level: FEATURE_LEVEL, ..member.announced.clone() });
@@ -75,7 +75,7 @@ pub(crate) async fn announce_until_rise(cluster: &dyn Cluster) {
                 tracing::debug!(%error, "cannot announce the feature level yet");
             }
         }
-        if timeout(RETRY, rise(cluster)).await.is_ok() {
+        if timeout(RETRY_INTERVAL, wait_for_rise(cluster)).await.is_ok() {
             tracing::info!(level = cluster.view().feature_level, "the feature level has risen: this member starts");
         }
     }
@@ -125,12 +125,12 @@ async fn admit(State(guard): State<RequestGuard>, request: Request, next: Next) 
     let me = cluster.standing().me;
     // Just after the start, members that seem to be behind may have been upgraded together with this one.
     let waiting_since = if members_behind(&cluster.view(), me).is_empty() { Instant::now() } else { guard.started };
-    if timeout_at(waiting_since + RISE_TIMEOUT, rise(cluster)).await.is_ok() {
+    if timeout_at(waiting_since + RISE_TIMEOUT, wait_for_rise(cluster)).await.is_ok() {
         return next.run(request).await;
     }
     let view = cluster.view();
     let mut behind = members_behind(&view, me);
-    // Callers on the network are not authenticated yet.
+    // Hide the members' names from callers on the network, who are not authenticated yet.
     if !behind.is_empty() && !matches!(request.extensions().get::<Origin>(), Some(Origin::Unix { .. })) {
         behind = vec!["the members that its log names"];
     }

@@ -13,7 +13,7 @@ pub use recent::recent;
 /// Lines that may wait to be written. Further ones are dropped.
 const BACKLOG: usize = 10_000;
 
-/// Starts the log of this process. What is still waiting is written when the result is dropped.
+/// Starts the log of this process. Dropping the result flushes the buffered lines.
 ///
 /// A thread of its own writes the lines. A write can block for seconds, on a busy disk or behind a reader that hangs; that
 /// must not hold up the heartbeats of a leader, or a guard that has to kill guests in time.

@@ -13,7 +13,7 @@ use basalt_runtime::Shutdown;
 use clap::Parser;
 use tokio::signal::unix::{SignalKind, signal};
 
-/// With glibc's, an agent that has handled many objects answers lists more slowly than a new one.
+/// With glibc's allocator, an agent that has handled many objects answers list requests more slowly than a new one.
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
@@ -31,7 +31,7 @@ fn main() -> std::process::ExitCode {
 }
 
 fn start() -> anyhow::Result<()> {
-    // The agent starts itself in these ways, for processes that outlive it, and for rsync.
+    // The agent runs its own executable with these commands, for processes that outlive it and for rsync.
     if let Some(command) = std::env::args_os().nth(1) {
         let arguments = || std::env::args().skip(2).collect::<Vec<String>>();
         if command == proxy::COMMAND {
@@ -50,7 +50,7 @@ fn start() -> anyhow::Result<()> {
     let flags = Flags::parse();
     let text = file(&flags)?;
     let config = match settings(&flags, &text) {
-        // That may be why the agent does not run, and the host is about to shut down.
+        // The configuration error may be why the agent is not running, and the host is about to shut down.
         Err(error) if flags.stop_guests => {
             eprintln!("basaltd: stopping the guests despite this error: {error:#}");
             Config::try_from(flags.over(Raw::of_guests(&text)))?
@@ -66,7 +66,7 @@ fn start() -> anyhow::Result<()> {
         return Ok(());
     }
     if let Some(warning) = warning {
-        // Not in the log, which may be silent because of it.
+        // Print the warning directly: it concerns a filter that may silence the log.
         eprintln!("basaltd: {warning}");
     }
     if flags.doctor {
@@ -76,7 +76,7 @@ fn start() -> anyhow::Result<()> {
         println!("{}", done?);
         return Ok(());
     }
-    // Not earlier: the flags above may name such a file, as in `--config <(...)`.
+    // Close inherited files only now: the flags above may name one, as in `--config <(...)`.
     basalt_runtime::inherited::close().context("cannot list the open files in /proc")?;
     let _log = basalt_node::log::start(&config.log);
     raise_file_limit();
@@ -114,7 +114,7 @@ fn doctor(config: &Config) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Does what a flag asks for with the replicated state, if one does. Returns the report.
+/// Runs the operation on the replicated state that a flag requests, if any. Returns its report.
 fn work_on_state(flags: &Flags, config: &Config) -> Option<anyhow::Result<String>> {
     if let Some(file) = &flags.save_state {
         return Some(basalt_node::save_state(config, file));

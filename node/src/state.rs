@@ -1,4 +1,4 @@
-//! What an operator does with a member's copy of the replicated state when the cluster cannot help itself.
+//! Disaster recovery operations on a member's copy of the replicated state.
 //!
 //! ```text
 //!   recover_majority   this member's copy ------------------------------> the only voter
@@ -6,10 +6,10 @@
 //!   restore                                   file --without volumes--> the only voter --> `crate::recover`
 //! ```
 //!
-//! **Invariants.** Neither way overrules a majority that is seen to run. A restored state knows no instance and no volume:
-//! the pools are newer than any backup, and an agent leaves alone what its cluster does not know.
+//! **Invariants.** Neither recovery overrules a majority that still responds. A restored state has no instances and no
+//! volumes: the pools are newer than any backup, and an agent never touches volumes that its cluster does not know.
 //!
-//! **Failure.** Each of the three can be repeated after a crash.
+//! **Failure.** Each of the three operations can be repeated after a crash.
 
 mod credentials;
 mod file;
@@ -32,7 +32,7 @@ use basalt_storage::StorageHost;
 use file::Backup;
 
 /// How long another voter has to accept a connection.
-const CONNECT: Duration = Duration::from_secs(2);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Makes this member the only voter, and returns a message for the operator. The caller has locked the state directory.
 pub(crate) fn recover_majority(options: &Options) -> anyhow::Result<String> {
@@ -59,7 +59,7 @@ pub(crate) fn recover_majority(options: &Options) -> anyhow::Result<String> {
 pub(crate) fn save(state_dir: &Path, options: &Options, path: &Path) -> anyhow::Result<String> {
     let replica = read(options)?;
     let reported = format!("Saved the state of {} up to {}", member(&replica)?.name, position(&replica));
-    // Below it, volumes have no records, and agents remove those that the cluster does not know.
+    // Below level 9, volumes have no recovery records, and agents remove volumes that the cluster does not know.
     ensure!(
         replica.state.feature_level >= LEVEL_9,
         "some members run an earlier release, with which a backup could not be restored: upgrade them first"
@@ -108,7 +108,7 @@ pub(crate) fn restore(
     let disabled = credentials::disable(&mut replica.state, basalt_port::clock::now());
     reported.push_str(&credentials::advice(&disabled));
     reported.push_str(&grants::withdraw(&mut replica.state));
-    StorageHost::name_again(state_dir, &storage)?;
+    StorageHost::restore_name(state_dir, &storage)?;
     replica.restore(options)?;
     Ok(reported)
 }
@@ -134,7 +134,7 @@ fn position(replica: &Replica) -> String {
 fn running_voters(replica: &Replica) -> Vec<String> {
     let answers = |member: &&Member| {
         let mut addresses = member.announced.cluster_address.to_socket_addrs().into_iter().flatten();
-        addresses.any(|address| TcpStream::connect_timeout(&address, CONNECT).is_ok())
+        addresses.any(|address| TcpStream::connect_timeout(&address, CONNECT_TIMEOUT).is_ok())
     };
     let others = replica.voters.iter().filter(|id| **id != replica.identity.node_id);
     others.filter_map(|id| replica.state.members.get(id)).filter(answers).map(|m| m.name.to_string()).collect()

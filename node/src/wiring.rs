@@ -31,17 +31,14 @@ use build::{Built, build, raft_options};
 pub use doctor::doctor;
 
 /// How long running steps and requests may take to finish after shutdown was requested.
-const DRAIN: Duration = Duration::from_secs(20);
-/// The same if others may take over guests of this member. These are killed unless the next agent is there in time.
-const SHORT_DRAIN: Duration = Duration::from_secs(5);
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(20);
+/// The drain time if this member has guarded guests, which are killed unless the next agent starts in time.
+const SHORT_DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// How much longer than its `TimeoutStopSec` the service manager is asked to wait, again and again, while guests stop.
-const EXTENSION: Duration = Duration::from_secs(60);
+/// The extension of `TimeoutStopSec` that is repeatedly requested from the service manager while guests stop.
+const STOP_TIMEOUT_EXTENSION: Duration = Duration::from_secs(60);
 
 /// Runs a node until `shutdown`. Guests keep running, unless the host shuts down too.
-///
-/// # Errors
-/// The node cannot start, or a fatal error ended it.
 pub async fn run(config: Config, shutdown: Shutdown) -> anyhow::Result<()> {
     let _lock = state_dir::prepare(&config.state_dir)?;
     let Built { raft, api, services, identity } = build(&config, &shutdown).await?;
@@ -72,11 +69,16 @@ pub async fn run(config: Config, shutdown: Shutdown) -> anyhow::Result<()> {
     tracing::info!("stopping; guests {}", if host_stops { "stop with their host" } else { "keep running" });
     keep_on_owner(&*cluster, supervisor.shutdown(), &config.state_dir).await;
     tokio::join!(raft.announce_shutdown(), raft.leave_leadership());
-    let drain = if guard::presence(&config.state_dir).await == guard::Presence::Alive { SHORT_DRAIN } else { DRAIN };
+    let drain = if guard::presence(&config.state_dir).await == guard::Presence::Alive {
+        SHORT_DRAIN_TIMEOUT
+    } else {
+        DRAIN_TIMEOUT
+    };
     if tokio::time::timeout(drain, api.drained()).await.is_err() {
         tracing::warn!("some requests did not finish in time");
     }
-    // While Raft still runs: a shared pool may have to confirm that this member holds a volume.
+    // Write the last volume records while Raft still runs: a shared pool may have to confirm that this member holds a
+    // volume.
     records_shutdown.cancel();
     let _ = records_shutdown.finished(LAST_ROUND).await;
     let state = cluster.view();
@@ -91,7 +93,7 @@ pub async fn run(config: Config, shutdown: Shutdown) -> anyhow::Result<()> {
         };
         tokio::select! {
             () = stop => {}
-            () = ask_for_time() => {}
+            () = extend_stop_timeout() => {}
         }
     }
     listeners.remove_socket();
@@ -122,7 +124,7 @@ async fn stored_state(config: &Config) -> StateView {
             raft.shutdown().await;
             state
         }
-        // That may be why the agent does not run.
+        // An unreadable state may be why the agent is not running.
         Err(error) => {
             tracing::warn!(%error, "cannot read the settings of the guests: stopping all at once");
             StateView::default()
@@ -146,11 +148,11 @@ pub fn guard(arguments: &[String]) -> anyhow::Result<()> {
 }
 
 /// Keeps the service manager from ending this program while it waits for guests. Never returns.
-async fn ask_for_time() {
-    let micros = u32::try_from(EXTENSION.as_micros()).unwrap_or(u32::MAX);
+async fn extend_stop_timeout() {
+    let micros = u32::try_from(STOP_TIMEOUT_EXTENSION.as_micros()).unwrap_or(u32::MAX);
     loop {
         let _ = sd_notify::notify(&[sd_notify::NotifyState::ExtendTimeoutUsec(micros)]);
-        tokio::time::sleep(EXTENSION / 2).await;
+        tokio::time::sleep(STOP_TIMEOUT_EXTENSION / 2).await;
     }
 }
 

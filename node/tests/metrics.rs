@@ -20,7 +20,7 @@ fn names_are_what_they_were() {
     FailoverMetrics::register(&registry).unwrap();
     let pools = PoolMetrics::register(&registry).unwrap();
     let pool = PoolName::new("default").unwrap();
-    pools.set_space(&pool, (1, 2), 0);
+    pools.set_space(&pool, 1, 2, 0);
     pools.set_health(&pool, true, 0);
     let backups = BackupMetrics::register(&registry).unwrap();
     let mut state = ClusterState::default();

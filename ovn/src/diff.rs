@@ -78,28 +78,28 @@ struct Names<'a> {
     actual: &'a Actual<'a>,
     wanted: &'a DesiredKeys<'a>,
     /// Rows to be inserted, with the names that they have in their transaction.
-    fresh: BTreeMap<(Table, &'a str), String>,
+    new_rows: BTreeMap<(Table, &'a str), String>,
 }
 
 /// The transactions that make `actual` match `desired`. None depends on another one's success.
 pub fn diff<'a>(desired: &'a Rows, actual: &'a Actual<'a>) -> Vec<Transaction> {
     let wanted: DesiredKeys<'_> = desired.iter().map(|(id, _)| (id.table, id.key.as_str())).collect();
     let missing = desired.iter().filter(|(id, _)| actual.uuid(id.table, &id.key).is_none());
-    let fresh = missing.enumerate().map(|(n, (id, _))| ((id.table, id.key.as_str()), format!("r{n}"))).collect();
-    let names = Names { actual, wanted: &wanted, fresh };
+    let new_rows = missing.enumerate().map(|(n, (id, _))| ((id.table, id.key.as_str()), format!("r{n}"))).collect();
+    let names = Names { actual, wanted: &wanted, new_rows };
     let mut steps = Vec::new();
     for (id, row) in desired.iter() {
         match actual.get(id.table, &id.key) {
             None => steps.push(insert(id, row, &names)),
-            Some(held) => steps.extend(alter(id, row, held, &names)),
+            Some(actual_row) => steps.extend(alter(id, row, actual_row, &names)),
         }
     }
     let unwanted = actual.iter().filter(|(table, key, _)| table.is_root() && !wanted.contains(&(*table, *key)));
     let mut unwanted: Vec<_> = unwanted.collect();
     unwanted.sort_unstable_by_key(|(table, key, _)| (*table, *key));
     let duplicates = actual.duplicates().filter(|(table, ..)| table.is_root());
-    for (table, key, held) in unwanted.into_iter().chain(duplicates) {
-        steps.push(remove(&wanted, table, key, held, actual));
+    for (table, key, actual_row) in unwanted.into_iter().chain(duplicates) {
+        steps.push(remove(&wanted, table, key, actual_row, actual));
     }
     group::transactions(steps)
 }
@@ -115,13 +115,13 @@ fn insert<'a>(id: &'a RowId, row: &'a Row, names: &Names<'a>) -> Step<'a> {
         with.extend(units);
         columns.insert(column.name.into(), datum);
     }
-    let name = names.fresh.get(&(id.table, id.key.as_str())).cloned().unwrap_or_default();
+    let name = names.new_rows.get(&(id.table, id.key.as_str())).cloned().unwrap_or_default();
     let operations = vec![Operation::insert_named(id.table.name(), name, columns)];
     Step { unit: id.unit(), operations, changes: vec![Change { row: id.clone(), fault: Fault::Missing }], with }
 }
 
 /// The update of an existing row; `None` if it has no differences.
-fn alter<'a>(id: &'a RowId, row: &'a Row, held: ActualRow<'_>, names: &Names<'a>) -> Option<Step<'a>> {
+fn alter<'a>(id: &'a RowId, row: &'a Row, actual_row: ActualRow<'_>, names: &Names<'a>) -> Option<Step<'a>> {
     let mut update = value::Row::new();
     let mut mutations = Vec::new();
     let mut changes = Vec::new();
@@ -129,9 +129,11 @@ fn alter<'a>(id: &'a RowId, row: &'a Row, held: ActualRow<'_>, names: &Names<'a>
     for column in id.table.columns() {
         match column.kind {
             Kind::Refs(table, ref_type) => {
-                let refs = column::references(row, *column, table, ref_type, held, names);
+                let refs = column::references(row, *column, table, ref_type, actual_row, names);
                 with.extend(refs.units);
-                with.extend(refs.surplus.iter().filter_map(|uuid| kept(names.wanted, names.actual, table, *uuid)));
+                with.extend(
+                    refs.surplus.iter().filter_map(|uuid| unit_of_moved_row(names.wanted, names.actual, table, *uuid)),
+                );
                 let gone = refs.surplus.iter().filter_map(|uuid| surplus(names, table, *uuid));
                 changes.extend(gone);
                 if !refs.mutations.is_empty() {
@@ -140,7 +142,7 @@ fn alter<'a>(id: &'a RowId, row: &'a Row, held: ActualRow<'_>, names: &Names<'a>
                 }
             }
             Kind::Text | Kind::Integer | Kind::Boolean | Kind::Set | Kind::Map => {
-                let Some((set, changed)) = column::plain(row, *column, held) else { continue };
+                let Some((set, changed)) = column::plain(row, *column, actual_row) else { continue };
                 update.extend(set.map(|datum| (column.name.into(), datum)));
                 mutations.extend(changed);
                 if !changes.iter().any(|c: &Change| c.fault == Fault::Altered) {
@@ -155,18 +157,18 @@ fn alter<'a>(id: &'a RowId, row: &'a Row, held: ActualRow<'_>, names: &Names<'a>
     let table = id.table.name();
     let mut operations = Vec::new();
     if !update.is_empty() {
-        operations.push(Operation::update(table, held.uuid, update));
+        operations.push(Operation::update(table, actual_row.uuid, update));
     }
     if !mutations.is_empty() {
-        operations.push(Operation::mutate(table, held.uuid, mutations));
+        operations.push(Operation::mutate(table, actual_row.uuid, mutations));
     }
     Some(Step { unit: id.unit(), operations, changes, with })
 }
 
-/// The deletion of a row that is a consequence of dropping the reference to it.
+/// Returns the deletion that the database performs by itself when the reference to this row is dropped, if any.
 fn surplus(names: &Names<'_>, table: Table, uuid: Uuid) -> Option<Change> {
     let key = names.actual.key(table, uuid)?;
-    let remains = table.is_root() || names.wanted.contains(&(table, key)) && names.actual.counts(table, uuid);
+    let remains = table.is_root() || names.wanted.contains(&(table, key)) && names.actual.is_primary(table, uuid);
     (!remains).then(|| Change { row: RowId { table, key: key.to_owned() }, fault: Fault::Surplus })
 }
 
@@ -174,42 +176,42 @@ fn remove<'a>(
     wanted: &DesiredKeys<'_>,
     table: Table,
     key: &'a str,
-    held: ActualRow<'a>,
+    actual_row: ActualRow<'a>,
     actual: &Actual<'a>,
 ) -> Step<'a> {
     let mut with = BTreeSet::new();
     for column in table.columns() {
         let Kind::Refs(to, _) = column.kind else { continue };
-        let there = held.column(column.name).into_iter().flat_map(value::Datum::uuids);
-        with.extend(there.filter_map(|uuid| kept(wanted, actual, to, uuid)));
+        let there = actual_row.column(column.name).into_iter().flat_map(value::Datum::uuids);
+        with.extend(there.filter_map(|uuid| unit_of_moved_row(wanted, actual, to, uuid)));
     }
     let mut operations = Vec::new();
     // A row can only be deleted in the same transaction as the references to it and, recursively, the rows that hold
     // these. Unreferenced rows that the database is about to delete still hold their own reference, which must be
     // dropped explicitly.
-    for (holder, key, uuid) in holders(actual, table, held.uuid) {
+    for (holder, key, uuid) in referring_rows(actual, table, actual_row.uuid) {
         with.insert(crate::nb::rows::unit(key));
-        with.extend(holders(actual, holder, uuid).into_iter().map(|(_, key, _)| crate::nb::rows::unit(key)));
-        if !(wanted.contains(&(holder, key)) && actual.counts(holder, uuid)) {
+        with.extend(referring_rows(actual, holder, uuid).into_iter().map(|(_, key, _)| crate::nb::rows::unit(key)));
+        if !(wanted.contains(&(holder, key)) && actual.is_primary(holder, uuid)) {
             let columns = holder.columns().iter().filter(|c| c.kind == Kind::Refs(table, RefType::Strong));
-            let drop = columns.map(|column| Mutation::delete(column.name, held.uuid)).collect();
+            let drop = columns.map(|column| Mutation::delete(column.name, actual_row.uuid)).collect();
             operations.push(Operation::mutate(holder.name(), uuid, drop));
         }
     }
-    operations.push(Operation::delete(table.name(), held.uuid));
+    operations.push(Operation::delete(table.name(), actual_row.uuid));
     let changes = vec![Change { row: RowId { table, key: key.to_owned() }, fault: Fault::Surplus }];
     Step { unit: crate::nb::rows::unit(key), operations, changes, with }
 }
 
 /// The unit of a row that loses a reference but is still wanted, because another row will refer to it. Both changes
 /// must be in one transaction, or the database would delete the row in between.
-fn kept<'a>(wanted: &DesiredKeys<'_>, actual: &Actual<'a>, table: Table, uuid: Uuid) -> Option<&'a str> {
+fn unit_of_moved_row<'a>(wanted: &DesiredKeys<'_>, actual: &Actual<'a>, table: Table, uuid: Uuid) -> Option<&'a str> {
     let key = actual.key(table, uuid).filter(|key| wanted.contains(&(table, *key)))?;
     Some(crate::nb::rows::unit(key))
 }
 
 /// Our rows with a strong reference to a row.
-fn holders<'a>(actual: &Actual<'a>, table: Table, uuid: Uuid) -> Vec<(Table, &'a str, Uuid)> {
+fn referring_rows<'a>(actual: &Actual<'a>, table: Table, uuid: Uuid) -> Vec<(Table, &'a str, Uuid)> {
     let holds = |holder: Table| -> Vec<&'static str> {
         let strong = |kind: Kind| kind == Kind::Refs(table, RefType::Strong);
         holder.columns().iter().filter(|column| strong(column.kind)).map(|column| column.name).collect()
@@ -219,12 +221,12 @@ fn holders<'a>(actual: &Actual<'a>, table: Table, uuid: Uuid) -> Vec<(Table, &'a
     if tables.is_empty() {
         return Vec::new();
     }
-    let held_by = |(holder, key, held): (Table, &'a str, ActualRow<'a>)| {
+    let as_referrer = |(holder, key, actual_row): (Table, &'a str, ActualRow<'a>)| {
         let columns = tables.get(&holder)?;
-        let mut there = columns.iter().filter_map(|name| held.column(name)).flat_map(value::Datum::uuids);
-        there.any(|found| found == uuid).then_some((holder, key, held.uuid))
+        let mut there = columns.iter().filter_map(|name| actual_row.column(name)).flat_map(value::Datum::uuids);
+        there.any(|found| found == uuid).then_some((holder, key, actual_row.uuid))
     };
-    let mut found: Vec<_> = actual.iter().chain(actual.duplicates()).filter_map(held_by).collect();
+    let mut found: Vec<_> = actual.iter().chain(actual.duplicates()).filter_map(as_referrer).collect();
     found.sort_unstable();
     found
 }

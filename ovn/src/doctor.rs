@@ -87,7 +87,7 @@ impl Finding {
 }
 
 /// The first few names, and the number of the others.
-fn few(names: &[String]) -> String {
+fn abbreviated_list(names: &[String]) -> String {
     const SHOWN: usize = 5;
     match names.len().checked_sub(SHOWN) {
         Some(more) if more > 0 => format!("{}, and {more} more", names[..SHOWN].join(", ")),

@@ -17,7 +17,6 @@ pub enum Error {
     /// The request never reached the database.
     #[error("database {database}: the request was not sent: {why}")]
     NotSent {
-        /// The database.
         database: String,
         /// Why it was not sent.
         why: String,
@@ -25,19 +24,13 @@ pub enum Error {
     /// The request may have been executed, or may still be.
     #[error("database {database}: the request was sent, but its outcome is unknown: {why}")]
     Unknown {
-        /// The database.
         database: String,
         /// What went wrong.
         why: String,
     },
     /// The database refused the request; the transaction had no effect.
     #[error("database {database} refused {refusal}")]
-    Refused {
-        /// The database.
-        database: String,
-        /// The reason.
-        refusal: Box<Refusal>,
-    },
+    Refused { database: String, refusal: Box<Refusal> },
 }
 
 /// The reason for a refusal, as reported by the database.

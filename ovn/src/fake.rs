@@ -80,9 +80,6 @@ impl FakeNorthbound {
     }
 
     /// Changes rows directly, as another client would. Unreferenced rows are deleted; an invalid result is discarded.
-    ///
-    /// # Errors
-    /// Why the result is invalid.
     pub fn damage(&self, by: impl FnOnce(&mut Tables)) -> Result<(), String> {
         let mut inner = self.lock();
         let mut work = inner.tables.clone();

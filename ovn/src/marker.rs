@@ -44,9 +44,9 @@ fn external_ids(owner: Uuid, term: u64) -> Datum {
 /// Compares the marker that was found with `term`. An unreadable marker counts as free.
 pub fn holder(owner: Uuid, term: u64, found: Option<&Row>) -> Holder {
     let ids = found.and_then(|row| row.get("external_ids"));
-    let held: Option<u64> = ids.and_then(|ids| ids.get(TERM)).and_then(|text| text.parse().ok());
-    match held {
-        Some(held) if held > term => Holder::Later(held),
+    let stored: Option<u64> = ids.and_then(|ids| ids.get(TERM)).and_then(|text| text.parse().ok());
+    match stored {
+        Some(stored) if stored > term => Holder::Later(stored),
         Some(_) if ids == Some(&external_ids(owner, term)) => Holder::Ours,
         Some(_) | None => Holder::Free,
     }
@@ -72,14 +72,14 @@ pub fn claim(owner: Uuid, term: u64, found: Option<&Row>) -> Vec<Operation> {
         return vec![Operation::insert(table, BTreeMap::from([("name".into(), name(owner).into()), ids]))];
     };
     let where_ = vec![Condition::equal("name", name(owner))];
-    let held = found.get("external_ids").cloned().unwrap_or_else(|| Datum::Map(BTreeMap::new()));
+    let stored = found.get("external_ids").cloned().unwrap_or_else(|| Datum::Map(BTreeMap::new()));
     vec![
         Operation::Wait {
             table: table.into(),
             where_: where_.clone(),
             columns: vec!["external_ids".into()],
             until: Until::Equal,
-            rows: vec![BTreeMap::from([("external_ids".into(), held)])],
+            rows: vec![BTreeMap::from([("external_ids".into(), stored)])],
             timeout: 0,
         },
         Operation::Update { table: table.into(), where_, row: BTreeMap::from([ids]) },

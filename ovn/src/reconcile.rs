@@ -76,7 +76,7 @@ struct Clean {
 }
 
 impl Reconciler {
-    /// For the rows of the cluster `owner`.
+    /// Creates a reconciler for the rows of the cluster `owner`.
     pub fn new(owner: Uuid) -> Self {
         Reconciler { owner, written: None, clean: None }
     }

@@ -33,8 +33,8 @@ use crate::{Error, Refusal};
 pub use remote::{Endpoint, Remote};
 pub use tls::Tls;
 
-/// Requests waiting for a link, at most.
-const QUEUE: usize = 256;
+/// Maximum number of requests that wait for a link.
+const QUEUE_CAPACITY: usize = 256;
 
 /// Options of a session.
 #[derive(Debug, Clone)]
@@ -156,7 +156,7 @@ pub(crate) struct Shared {
     newest: Mutex<Option<LogIndex>>,
 }
 
-/// The id of a cluster of servers, and the latest entry of its log that one of them has shown.
+/// The ID of a cluster of database servers, and the highest log index that one of them has reported.
 type LogIndex = (Uuid, i64);
 
 impl Session {
@@ -181,7 +181,7 @@ impl Session {
             counters: Counters::default(),
             newest: Mutex::default(),
         });
-        let (queue, requests) = mpsc::channel(QUEUE);
+        let (queue, requests) = mpsc::channel(QUEUE_CAPACITY);
         let task = basalt_runtime::spawn("ovsdb session", drive::run(Arc::clone(&shared), remotes, requests));
         Ok(Session { inner: Arc::new(Inner { shared, queue, _task: task }) })
     }

@@ -7,9 +7,9 @@
 //! ```
 //! **Nothing is monitored.** Requests are rare and can come to any member, and in an OVN with many hosts this database
 //! is the bottleneck. Receiving updates for every port of every host would cost both sides more than two queries do.
-//! The link is kept while it is used: see the owner of [`Southbound`].
+//! The link stays open as long as a clone of [`Southbound`] exists.
 //!
-//! **Failure.** Each call returns within [`DEADLINE`], or fails with the errors of the remotes.
+//! **Failure.** Each call returns within [`TIMEOUT`], or fails with the errors of the remotes.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -25,7 +25,7 @@ use crate::session::{Remote, Session, SessionOptions, Tls};
 
 const DATABASE: &str = "OVN_Southbound";
 /// Time limit for connecting, and for each query.
-const DEADLINE: Duration = Duration::from_secs(3);
+const TIMEOUT: Duration = Duration::from_secs(3);
 /// The datapaths of a network: suffixes to its prefix.
 const DATAPATHS: [&str; 3] = ["lr", "ls-int", "ls-ext"];
 /// Columns to read. Those missing from the database are omitted, except for the ones in [`NEEDS`].
@@ -115,22 +115,19 @@ impl Southbound {
         let names = |columns: &[&str]| columns.iter().map(|column| Name::from(*column)).collect();
         let needs = NEEDS.iter().map(|(table, columns)| ((*table).into(), names(columns))).collect();
         let retry = (Duration::from_millis(100), Duration::from_secs(1));
-        let options = SessionOptions { needs, tls, deadline: DEADLINE, retry, ..SessionOptions::new(DATABASE) };
+        let options = SessionOptions { needs, tls, deadline: TIMEOUT, retry, ..SessionOptions::new(DATABASE) };
         Session::connect(remotes, options).map(|session| Southbound { session })
     }
 
     /// The actual state of the network whose rows have the prefix `prefix` (`basalt-net7`).
-    ///
-    /// # Errors
-    /// The database cannot be reached, or refuses.
     pub async fn bindings(&self, prefix: &str) -> Result<Bindings, Error> {
-        let schema = self.session.connected(DEADLINE).await?;
-        let answers = self.session.transact(first(&schema, prefix)).await?;
+        let schema = self.session.connected(TIMEOUT).await?;
+        let answers = self.session.transact(initial_queries(&schema, prefix)).await?;
         let (datapaths, rest) = answers.split_at_checked(DATAPATHS.len()).unwrap_or_default();
         let datapaths: Vec<Uuid> = datapaths.iter().flat_map(OpResult::rows).filter_map(uuid).collect();
         let ports = datapaths.iter().map(|datapath| {
             let where_ = vec![Condition::equal("datapath", *datapath)];
-            Operation::select("Port_Binding", where_, &known(&schema, "Port_Binding", PORT))
+            Operation::select("Port_Binding", where_, &existing_columns(&schema, "Port_Binding", PORT))
         });
         let ports: Vec<Operation> = ports.collect();
         // A network that northd has not translated yet has no datapath. An empty transaction would be pointless.
@@ -139,19 +136,16 @@ impl Southbound {
     }
 
     /// The health of the backends at these addresses, in the network whose rows have the prefix `prefix`.
-    ///
-    /// # Errors
-    /// The database cannot be reached, or refuses.
     pub async fn monitors(&self, prefix: &str, addresses: &[IpAddr]) -> Result<Vec<Monitor>, Error> {
-        let schema = self.session.connected(DEADLINE).await?;
+        let schema = self.session.connected(TIMEOUT).await?;
         if addresses.is_empty() || !schema.has_table(MONITORS) {
             return Ok(Vec::new());
         }
-        let columns = known(&schema, MONITORS, MONITOR);
-        let asked = addresses
+        let columns = existing_columns(&schema, MONITORS, MONITOR);
+        let queries = addresses
             .iter()
             .map(|address| Operation::select(MONITORS, vec![Condition::equal("ip", address.to_string())], &columns));
-        let answers = self.session.transact(asked.collect()).await?;
+        let answers = self.session.transact(queries.collect()).await?;
         // Other networks may use the same addresses.
         let own = format!("{prefix}-");
         let rows = answers.iter().flat_map(OpResult::rows);
@@ -159,21 +153,22 @@ impl Southbound {
     }
 }
 
-fn first(schema: &Schema, prefix: &str) -> Vec<Operation> {
+fn initial_queries(schema: &Schema, prefix: &str) -> Vec<Operation> {
     let datapath = |what: &&str| {
         let name = Datum::map([("name", format!("{prefix}-{what}"))]);
         Operation::select("Datapath_Binding", vec![Condition::includes("external_ids", name)], &["_uuid"])
     };
-    let all = |table: &str, columns: &[&str]| Operation::select(table, Vec::new(), &known(schema, table, columns));
-    let mut asked: Vec<Operation> = DATAPATHS.iter().map(datapath).collect();
-    asked.extend([all("Chassis", CHASSIS), all("Encap", ENCAP), all("SB_Global", &["nb_cfg"])]);
+    let all =
+        |table: &str, columns: &[&str]| Operation::select(table, Vec::new(), &existing_columns(schema, table, columns));
+    let mut queries: Vec<Operation> = DATAPATHS.iter().map(datapath).collect();
+    queries.extend([all("Chassis", CHASSIS), all("Encap", ENCAP), all("SB_Global", &["nb_cfg"])]);
     // Databases before 20.09 do not have it.
-    asked.extend(schema.has_table("Chassis_Private").then(|| all("Chassis_Private", PRIVATE)));
-    asked
+    queries.extend(schema.has_table("Chassis_Private").then(|| all("Chassis_Private", PRIVATE)));
+    queries
 }
 
 /// The columns that exist in this database.
-fn known<'a>(schema: &Schema, table: &str, columns: &[&'a str]) -> Vec<&'a str> {
+fn existing_columns<'a>(schema: &Schema, table: &str, columns: &[&'a str]) -> Vec<&'a str> {
     columns.iter().copied().filter(|c| *c == "_uuid" || schema.column(table, c).is_some()).collect()
 }
 

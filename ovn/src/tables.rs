@@ -85,7 +85,8 @@ impl Tables {
         self.generation
     }
 
-    /// The link they are from ([`crate::session::Status::Up`], [`crate::session::Session::transact_on`]).
+    /// The number of the link that the tables came from ([`crate::session::Status::Up`],
+    /// [`crate::session::Session::transact_on`]).
     pub fn epoch(&self) -> u64 {
         self.epoch
     }

@@ -23,9 +23,9 @@ pub use read::read;
 /// The program's name.
 pub const PROGRAM: &str = "ovn-trace";
 /// How often the packet can pass the connection tracker as part of a new connection.
-const NEW: usize = 8;
+const CONNTRACK_PASSES: usize = 8;
 /// Source port of the traced packet.
-const FROM_PORT: u16 = 40_000;
+const SOURCE_PORT: u16 = 40_000;
 
 /// The payload of a traced packet.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -94,13 +94,13 @@ pub fn arguments(packet: &Packet) -> Vec<String> {
     let payload = match packet.payload {
         Payload::Echo => icmp.to_owned(),
         // The first packet of a connection: SYN.
-        Payload::Tcp(to) => format!("tcp.src == {FROM_PORT} && tcp.dst == {to} && tcp.flags == 2"),
-        Payload::Udp(to) => format!("udp.src == {FROM_PORT} && udp.dst == {to}"),
+        Payload::Tcp(to) => format!("tcp.src == {SOURCE_PORT} && tcp.dst == {to} && tcp.flags == 2"),
+        Payload::Udp(to) => format!("udp.src == {SOURCE_PORT} && udp.dst == {to}"),
     };
     let flow = format!(
         "inport == \"{port}\" && eth.src == {mac} && eth.dst == {next} && {family}.src == {from} && {family}.dst == {to} \
          && ip.ttl == 64 && {payload}"
     );
-    let new = std::iter::repeat_n("--ct=new".to_owned(), NEW);
+    let new = std::iter::repeat_n("--ct=new".to_owned(), CONNTRACK_PASSES);
     std::iter::once("--detailed".to_owned()).chain(new).chain([packet.switch.clone(), flow]).collect()
 }

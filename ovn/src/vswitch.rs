@@ -43,9 +43,9 @@ const TABLES: &[(&str, &[&str])] = &[
     ("Interface", &["name", "external_ids", "ofport", "error", "admin_state"]),
 ];
 /// How often a change is attempted when others write at the same time.
-const TRIES: usize = 4;
+const MAX_ATTEMPTS: usize = 4;
 /// How long loading the tables may take.
-const LOAD: Duration = Duration::from_secs(10);
+const LOAD_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The switch of this host. Cheap to clone.
 #[derive(Debug, Clone)]
@@ -150,17 +150,11 @@ impl Switch {
     }
 
     /// Our ports, including leftovers.
-    ///
-    /// # Errors
-    /// The switch cannot be reached.
     pub async fn ports(&self) -> Result<Vec<BoundPort>, Error> {
         Ok(ports(&*self.tables("list its ports").await?))
     }
 
     /// Sets keys in the host's `external_ids`, and removes those without a value; other keys stay.
-    ///
-    /// # Errors
-    /// The switch cannot be reached, or refuses.
     pub async fn set_external(&self, wanted: &BTreeMap<String, Option<String>>) -> Result<(), Error> {
         self.change("set its external ids", |tables| plan::set_external(tables, wanted)).await.map(drop)
     }
@@ -187,15 +181,12 @@ impl Switch {
         let doing = "ensure a bridge";
         let wrote = self.change(doing, |tables| plan::ensure_bridge(tables, name, datapath)).await?;
         match wrote {
-            Some(number) => self.applied(number, until.saturating_duration_since(Instant::now())).await,
+            Some(number) => self.wait_until_applied(number, until.saturating_duration_since(Instant::now())).await,
             None => Ok(()),
         }
     }
 
     /// Removes a bridge with its ports; succeeds if it does not exist.
-    ///
-    /// # Errors
-    /// The switch cannot be reached, or refuses.
     pub async fn remove_bridge(&self, name: &str) -> Result<(), Error> {
         self.change("remove a bridge", |tables| plan::remove_bridge(tables, name)).await.map(drop)
     }
@@ -245,18 +236,18 @@ impl Switch {
         }
     }
 
-    /// Has the daemon confirm its configuration, which shows that both it and its database work.
+    /// Makes ovs-vswitchd confirm its configuration, which shows that both the daemon and its database work.
     ///
     /// # Errors
     /// The switch cannot be reached, or does not confirm before the deadline.
     pub async fn probe(&self, deadline: Duration) -> Result<(), Error> {
         let nothing = |_: &Tables| Ok(vec![Operation::select("Open_vSwitch", Vec::new(), &["cur_cfg"])]);
         let number = self.change("probe it", nothing).await?;
-        self.applied(number.unwrap_or_default(), deadline).await
+        self.wait_until_applied(number.unwrap_or_default(), deadline).await
     }
 
     async fn tables(&self, doing: &'static str) -> Result<Arc<Tables>, Error> {
-        self.watch().loaded(LOAD).await.map_err(|source| Error::Session { doing, source })
+        self.watch().loaded(LOAD_TIMEOUT).await.map_err(|source| Error::Session { doing, source })
     }
 
     /// Plans a change from the current tables and writes it; retried if the tables were out of date. Returns the number
@@ -274,19 +265,19 @@ impl Switch {
                 return Ok(None);
             }
             let number = operations.len() + 1;
-            operations.extend(plan::bump(&tables)?);
+            operations.extend(plan::increment_next_cfg(&tables)?);
             tried += 1;
             match self.session.transact_on(tables.epoch(), operations).await {
-                Ok(results) => return Ok(Some(written(&results, number))),
+                Ok(results) => return Ok(Some(next_cfg_of(&results, number))),
                 // The update with the other change arrives before this refusal, so the tables are current.
-                Err(error) if tried < TRIES && (error.is_conflict() || plan::is_duplicate(&error)) => {
+                Err(error) if tried < MAX_ATTEMPTS && (error.is_conflict() || plan::is_duplicate(&error)) => {
                     debug!(doing, %error, "conflicting change; retrying");
                 }
                 // The link that the tables came from is gone; wait for those of the next one.
-                Err(error @ SessionError::NotSent { .. }) if tried < TRIES => {
-                    let connected = self.session.connected(LOAD).await;
+                Err(error @ SessionError::NotSent { .. }) if tried < MAX_ATTEMPTS => {
+                    let connected = self.session.connected(LOAD_TIMEOUT).await;
                     connected.map_err(|_| Error::Session { doing, source: error })?;
-                    self.fresh(doing, tables.epoch()).await?;
+                    self.wait_for_reload(doing, tables.epoch()).await?;
                 }
                 Err(source) => return Err(Error::Session { doing, source }),
             }
@@ -294,14 +285,14 @@ impl Switch {
     }
 
     /// Waits for tables from a later link.
-    async fn fresh(&self, doing: &'static str, epoch: u64) -> Result<(), Error> {
+    async fn wait_for_reload(&self, doing: &'static str, epoch: u64) -> Result<(), Error> {
         let mut watch = self.watch();
-        let found = watch.until(LOAD, |tables| (tables.epoch() > epoch).then_some(())).await;
+        let found = watch.until(LOAD_TIMEOUT, |tables| (tables.epoch() > epoch).then_some(())).await;
         found.map(drop).map_err(|source| Error::Session { doing, source })
     }
 
     /// Waits until the daemon has applied a configuration.
-    async fn applied(&self, number: i64, deadline: Duration) -> Result<(), Error> {
+    async fn wait_until_applied(&self, number: i64, deadline: Duration) -> Result<(), Error> {
         let mut watch = self.watch();
         let found = watch.until(deadline, |tables| {
             let root = tables.table("Open_vSwitch").values().next()?;
@@ -316,7 +307,7 @@ impl Switch {
 }
 
 /// `next_cfg` as read at the end of the transaction.
-fn written(results: &[OpResult], at: usize) -> i64 {
+fn next_cfg_of(results: &[OpResult], at: usize) -> i64 {
     let rows = results.get(at).map_or(&[][..], OpResult::rows);
     rows.first().and_then(|row| row.get("next_cfg")).and_then(Datum::as_integer).unwrap_or_default()
 }

@@ -14,13 +14,13 @@ use serde::Deserialize;
 use serde_json::value::RawValue;
 
 /// Bytes to request from the system in one read.
-const READ: usize = 64 << 10;
+const READ_SIZE: usize = 64 << 10;
 /// The buffer is extended when less space than this is left.
 const MIN_FREE: usize = 4 << 10;
 /// A message up to this size is copied out of the buffer, which is then reused; a larger one takes the buffer with it.
-const COPIED: usize = 16 << 10;
+const MAX_COPIED_MESSAGE: usize = 16 << 10;
 /// An empty buffer larger than this is freed.
-const KEEP: usize = 1 << 20;
+const MAX_IDLE_BUFFER: usize = 1 << 20;
 
 /// Why a stream cannot be decoded any further.
 #[derive(thiserror::Error, Debug, Clone, PartialEq, Eq)]
@@ -63,19 +63,16 @@ impl Decoder {
 
     /// The buffer to read more bytes into.
     pub fn space(&mut self) -> &mut BytesMut {
-        if self.buffer.is_empty() && self.buffer.capacity() > KEEP {
+        if self.buffer.is_empty() && self.buffer.capacity() > MAX_IDLE_BUFFER {
             self.buffer = BytesMut::new();
         }
         if self.buffer.capacity() - self.buffer.len() < MIN_FREE {
-            self.buffer.reserve(READ);
+            self.buffer.reserve(READ_SIZE);
         }
         &mut self.buffer
     }
 
     /// The text of the next complete object; `None` if more has to be read.
-    ///
-    /// # Errors
-    /// The stream cannot be decoded any further.
     pub fn frame(&mut self) -> Result<Option<Bytes>, WireError> {
         if self.depth == 0 {
             let blank = self.buffer.iter().take_while(|b| b.is_ascii_whitespace()).count();
@@ -91,7 +88,7 @@ impl Decoder {
             (true, _) => Err(WireError::TooLarge(self.limit)),
             (false, 0) => {
                 let end = std::mem::take(&mut self.at);
-                let Some(text) = self.buffer.get(..end).filter(|text| text.len() <= COPIED) else {
+                let Some(text) = self.buffer.get(..end).filter(|text| text.len() <= MAX_COPIED_MESSAGE) else {
                     return Ok(Some(self.buffer.split_to(end).freeze()));
                 };
                 let text = Bytes::copy_from_slice(text);
@@ -124,7 +121,9 @@ impl Decoder {
                 (StringState::Outside | StringState::Inside, _) => {}
             }
         }
-        (self.depth, self.string, self.at) = (depth, string, at);
+        self.depth = depth;
+        self.string = string;
+        self.at = at;
     }
 
     /// The number of buffered bytes.
@@ -144,19 +143,12 @@ pub enum Message {
         outcome: Result<Bytes, Bytes>,
     },
     /// A message without a reply.
-    Notification {
-        /// The method.
-        method: String,
-        /// The parameters.
-        params: Bytes,
-    },
+    Notification { method: String, params: Bytes },
     /// A request from the server.
     Request {
         /// The id to repeat in the reply.
         id: Bytes,
-        /// The method.
         method: String,
-        /// The parameters.
         params: Bytes,
     },
 }
@@ -177,9 +169,6 @@ struct Envelope<'a> {
 
 impl Message {
     /// Parses a frame.
-    ///
-    /// # Errors
-    /// It is not JSON, or not a JSON-RPC message.
     pub fn parse(frame: &Bytes) -> Result<Self, WireError> {
         let envelope: Envelope<'_> = serde_json::from_slice(frame).map_err(|e| WireError::Malformed(e.to_string()))?;
         let part = |raw: Option<&RawValue>| match raw {

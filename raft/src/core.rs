@@ -95,10 +95,11 @@ pub(crate) struct Core {
     metrics: Metrics,
     /// Last contact with a leader, on a follower.
     leader_contact: Mutex<Option<Instant>>,
-    /// Whether that was through a relay.
+    /// Whether the last contact with a leader was through a relay.
     is_relayed: AtomicBool,
-    /// The read index since this follower hears a leader again, after its start or a silence; `None` until the leader answers.
-    missed: watch::Sender<Option<Version>>,
+    /// The read index that this follower must apply to catch up after its start or a loss of leader contact; `None`
+    /// until the leader has reported it.
+    catch_up_index: watch::Sender<Option<Version>>,
 }
 
 impl Core {
@@ -148,7 +149,7 @@ impl Core {
             metrics: metrics.clone(),
             leader_contact: Mutex::default(),
             is_relayed: AtomicBool::new(false),
-            missed: watch::Sender::default(),
+            catch_up_index: watch::Sender::default(),
         }))
     }
 
@@ -209,8 +210,8 @@ impl Core {
     /// The current leader with its term.
     pub(crate) fn leader_id(&self) -> Option<LeaderId> {
         let metrics = self.raft.metrics();
-        let seen = metrics.borrow_watched();
-        seen.current_leader.map(|node_id| LeaderId { term: seen.current_term, node_id })
+        let raft_metrics = metrics.borrow_watched();
+        raft_metrics.current_leader.map(|node_id| LeaderId { term: raft_metrics.current_term, node_id })
     }
 
     /// The vote that this member has granted last.
@@ -218,17 +219,17 @@ impl Core {
         self.raft.metrics().borrow_watched().vote
     }
 
-    /// Waits for `call` as long as `leader` leads: a frozen leader would never answer.
-    pub(crate) async fn while_leads<T>(
+    /// Waits for `call`, but gives up once `leader` is replaced: a frozen leader would never answer.
+    pub(crate) async fn call_while_leader<T>(
         &self,
         leader: u64,
         limit: Duration,
         call: impl Future<Output = T>,
     ) -> Result<T, String> {
-        let mut seen = self.raft.server_metrics();
+        let mut raft_metrics = self.raft.server_metrics();
         let replaced = async {
-            while seen.borrow_and_update().current_leader.is_none_or(|now| now == leader) {
-                if seen.changed().await.is_err() {
+            while raft_metrics.borrow_and_update().current_leader.is_none_or(|now| now == leader) {
+                if raft_metrics.changed().await.is_err() {
                     return;
                 }
             }
@@ -245,8 +246,8 @@ impl Core {
     /// The address that a member had when it was added to the group.
     pub(crate) fn address(&self, id: u64) -> String {
         let metrics = self.raft.metrics();
-        let seen = metrics.borrow_watched();
-        seen.membership_config.get_node(&id).map(|n| n.addr.clone()).unwrap_or_default()
+        let raft_metrics = metrics.borrow_watched();
+        raft_metrics.membership_config.get_node(&id).map(|n| n.addr.clone()).unwrap_or_default()
     }
 
     /// A copy of the engine's metrics.
@@ -262,26 +263,30 @@ impl Core {
     /// Whether `id` answered recently, stores entries, and lags behind this leader by a few of them at most.
     pub(crate) fn caught_up(&self, id: u64) -> bool {
         const MAX_LAG: u64 = 50;
-        let seen = self.engine_metrics();
-        let last = seen.last_log_index.unwrap_or(0);
-        let matched = seen.replication.as_ref().and_then(|r| r.get(&id)).and_then(|m| m.as_ref().map(|id| id.index()));
-        let answered = seen.heartbeat.as_ref().and_then(|h| h.get(&id)).and_then(|at| at.as_ref());
+        let raft_metrics = self.engine_metrics();
+        let last = raft_metrics.last_log_index.unwrap_or(0);
+        let matched =
+            raft_metrics.replication.as_ref().and_then(|r| r.get(&id)).and_then(|m| m.as_ref().map(|id| id.index()));
+        let answered = raft_metrics.heartbeat.as_ref().and_then(|h| h.get(&id)).and_then(|at| at.as_ref());
         let alive = answered.is_some_and(|at| at.into_inner().elapsed() <= self.election_max * 2);
         let stores = self.followers.silence(id) <= self.election_max * 4;
         id == self.identity.node_id.0 || alive && stores && matched.is_some_and(|m| m + MAX_LAG >= last)
     }
 
-    /// Whether a majority of `voters` answers from now on: a voter that just died may have answered a moment ago.
+    /// Whether a majority of `voters` answers a heartbeat after this call begins. Earlier answers do not count: a voter
+    /// may have died since.
     pub(crate) async fn quorum_answers(&self, voters: &BTreeSet<u64>) -> bool {
         let asked = Instant::now();
         let mut changes = self.raft.metrics();
         let answers = async {
             loop {
                 {
-                    let seen = changes.borrow_and_update();
-                    let answered =
-                        |id: &u64| seen.heartbeat.as_ref()?.get(id)?.as_ref().map(|at| at.into_inner().elapsed());
-                    let alive = |id: &&u64| **id == seen.id || answered(id).is_some_and(|age| age < asked.elapsed());
+                    let raft_metrics = changes.borrow_and_update();
+                    let answered = |id: &u64| {
+                        raft_metrics.heartbeat.as_ref()?.get(id)?.as_ref().map(|at| at.into_inner().elapsed())
+                    };
+                    let alive =
+                        |id: &&u64| **id == raft_metrics.id || answered(id).is_some_and(|age| age < asked.elapsed());
                     if voters.iter().filter(alive).count() * 2 > voters.len() {
                         return true;
                     }
@@ -296,12 +301,12 @@ impl Core {
 
     /// The best voter to transfer leadership to, if this member leads.
     pub(crate) fn transfer_target(&self, view: &StateView) -> Option<u64> {
-        let seen = self.engine_metrics();
-        if !seen.state.is_leader() {
+        let raft_metrics = self.engine_metrics();
+        if !raft_metrics.state.is_leader() {
             return None;
         }
         let me = self.identity.node_id.0;
-        let membership = seen.membership_config.membership();
+        let membership = raft_metrics.membership_config.membership();
         let fit = |id: &u64| *id != me && view.online(NodeId(*id)) && self.caught_up(*id);
         membership.voter_ids().filter(fit).min_by_key(|id| self.followers.silence(*id))
     }
@@ -309,20 +314,20 @@ impl Core {
     /// On a follower in the group: connects to the other followers, so that an election need not wait for connections. Without
     /// contact to a leader it also calls the last known one: this member may have been removed while it was away.
     pub(crate) async fn preconnect(&self) {
-        let seen = self.engine_metrics();
-        if seen.state.is_leader() || self.is_relayed() {
+        let raft_metrics = self.engine_metrics();
+        if raft_metrics.state.is_leader() || self.is_relayed() {
             return;
         }
-        let membership = seen.membership_config.membership();
+        let membership = raft_metrics.membership_config.membership();
         let silent = self.leader_is_silent();
-        let voters = membership.voter_ids().filter(|id| silent || Some(*id) != seen.current_leader);
+        let voters = membership.voter_ids().filter(|id| silent || Some(*id) != raft_metrics.current_leader);
         let known = |id: u64| (id, membership.get_node(&id).map(|n| n.addr.clone()).unwrap_or_default());
         self.dialer.preconnect(voters.map(known)).await;
     }
 }
 
-/// Says why a member that was taken for the leader has refused a request.
-pub(crate) fn not_leading(reason: ForwardReason) -> String {
+/// Explains why the presumed leader has refused a request.
+pub(crate) fn not_leader_message(reason: ForwardReason) -> String {
     let why = match reason {
         ForwardReason::NotLeader => "the leader has changed",
         ForwardReason::LeadershipTransfer => "the leader is handing over to another member",

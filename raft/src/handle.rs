@@ -118,7 +118,7 @@ impl RaftCluster {
     /// Creates a cluster with this member, whose id is 1. Returns once `Init` is applied and the identity is on disk; a
     /// crash or an error before that leaves the host uninitialised.
     pub async fn bootstrap(self: &Arc<Self>, init: Init, identity: NodeIdentity) -> Result<(), Error> {
-        let _one = self.changing.lock().await;
+        let _lock = self.changing.lock().await;
         self.must_be_fresh()?;
         self.wipe()?;
         let address = init.member.announced.cluster_address.clone();
@@ -144,7 +144,7 @@ impl RaftCluster {
     /// Starts a member that the cluster has just admitted. Returns once the identity is on disk; the state arrives
     /// after the leader has contacted this member (see [`Cluster::changed_since`]).
     pub async fn start_member(self: &Arc<Self>, identity: NodeIdentity) -> Result<(), Error> {
-        let _one = self.changing.lock().await;
+        let _lock = self.changing.lock().await;
         self.must_be_fresh()?;
         self.wipe()?;
         identity.store(&self.options.identity_dir)?;
@@ -165,7 +165,7 @@ impl RaftCluster {
 
     /// Stores another key and other certificates for this member, and uses them for Raft's new connections.
     pub async fn replace_identity(&self, identity: NodeIdentity) -> Result<(), Error> {
-        let _one = self.changing.lock().await;
+        let _lock = self.changing.lock().await;
         let tls = crate::tls::client_config(&identity)?;
         let directory = self.options.identity_dir.clone();
         let store = move || identity.replace(&directory).map(|()| identity);
@@ -175,18 +175,18 @@ impl RaftCluster {
         let certificates = self.current().members.values().map(|member| member.certificate.clone()).collect();
         self.former_certificates.store(Arc::new(certificates));
         if let Ok(core) = self.core() {
-            core.dialer.identify(&tls).await;
+            core.dialer.replace_tls_config(&tls).await;
         }
         Ok(())
     }
 
-    /// Whether a member had this certificate before a rotation of the CA. It is no cause for alarm on a connection that
-    /// outlasts the rotation: the member reconnects when it is refused.
+    /// Whether a member had this certificate before a rotation of the CA. It is expected on a connection that outlasts
+    /// the rotation, and the member reconnects when it is refused.
     pub fn is_former_certificate(&self, fingerprint: &Fingerprint) -> bool {
         self.former_certificates.load().contains(fingerprint)
     }
 
-    /// Changes when a leader is found, lost or replaced.
+    /// Returns a receiver that is woken when a leader is found, lost or replaced.
     pub fn leadership(&self) -> watch::Receiver<Leadership> {
         self.published.leadership.subscribe()
     }
@@ -210,7 +210,7 @@ impl RaftCluster {
         }
     }
 
-    /// Has a learner take over the vote of this member, which is about to stop. Does not wait for that.
+    /// Asks the leader to give this member's vote to a learner before this member stops. Does not wait for the change.
     pub async fn announce_shutdown(&self) {
         if let Ok(core) = self.core() {
             core.announce_shutdown().await;
@@ -219,7 +219,7 @@ impl RaftCluster {
 
     /// Stops the consensus engine and closes the files. Idempotent.
     pub async fn shutdown(&self) {
-        let _one = self.changing.lock().await;
+        let _lock = self.changing.lock().await;
         if let Some(identity) = self.identity() {
             let closed = ProposeError::NoLeader("this member is shutting down".into());
             self.stop(State::Stopped(identity, closed)).await;

@@ -1,4 +1,4 @@
-//! Keeps a cluster that was recovered by force apart from what it was before.
+//! Isolates a cluster that was recovered by force from the members that still have its earlier history.
 //!
 //! ```text
 //!   entries   1 ... 480 481 ... 530                  lost members, and those with a longer log
@@ -18,8 +18,9 @@ use tonic::Status;
 
 use crate::types::{AppendRequest, LogId, VoteRequest};
 
-/// No leader is so many entries behind a follower, and no voter so many terms ahead of its log.
-const DISTANCE: u64 = 1_000_000;
+/// A gap that only a forced recovery causes. In normal operation, no leader is this many entries behind a follower, and
+/// no voter this many terms ahead of its log.
+const RECOVERY_GAP: u64 = 1_000_000;
 
 /// The term or index at which a recovered member resumes. No group advances once per microsecond, so this also exceeds
 /// earlier recoveries, which an old backup does not record.
@@ -30,19 +31,20 @@ pub(crate) fn leap(from: u64) -> u64 {
 
 /// Whether an entry is from before a recovery that this member has `applied`.
 pub(crate) fn is_former(entry: Option<LogId>, applied: Version) -> bool {
-    entry.is_some_and(|entry| entry.index().saturating_add(DISTANCE) < applied.0)
+    entry.is_some_and(|entry| entry.index().saturating_add(RECOVERY_GAP) < applied.0)
 }
 
-/// Whether the sender leads the group as it was before a recovery.
+/// Whether the sender is a leader of the old group, from before a recovery.
 pub(crate) fn is_former_leader(request: &AppendRequest, applied: Version) -> bool {
     let known = [request.prev_log_id, request.leader_commit, request.entries.last().map(|entry| entry.log_id)];
     is_former(known.into_iter().flatten().max_by_key(|entry| entry.index()), applied)
 }
 
-/// Whether the candidate's log is from before a recovery that this member has applied, or whose term the candidate has.
+/// Whether the candidate's log predates a recovery: one that this member has applied, or one whose term the candidate
+/// has learned.
 pub(crate) fn is_former_candidate(request: &VoteRequest, applied: Version) -> bool {
     let term = request.vote.leader_id.term;
-    let has_heard = |last: LogId| last.committed_leader_id().term.saturating_add(DISTANCE) < term;
+    let has_heard = |last: LogId| last.committed_leader_id().term.saturating_add(RECOVERY_GAP) < term;
     is_former(request.last_log_id, applied) || request.last_log_id.is_some_and(has_heard)
 }
 

@@ -25,7 +25,7 @@ const SHUTDOWN_INTERVAL: Duration = Duration::from_millis(100);
 /// Runs the leader's tasks. It exists on every member, and is idle while the member does not lead.
 #[derive(Debug, Clone)]
 pub(crate) struct LeaderTasks {
-    /// Takes the leader's own proposals.
+    /// The handle through which the leader proposes its own commands.
     pub(crate) cluster: Arc<dyn Cluster>,
     pub(crate) core: Arc<Core>,
     /// Longest interval between two rounds.

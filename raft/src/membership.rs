@@ -22,7 +22,7 @@ use tracing::{info, warn};
 
 use crate::core::{Core, PendingRemovals};
 
-const LIMIT: Duration = Duration::from_secs(5);
+const CHANGE_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long a voter may be silent before a learner takes its place. A restart of its agent takes less.
 const SILENCE_LIMIT: Duration = Duration::from_secs(4);
 
@@ -41,16 +41,16 @@ pub(crate) async fn reconcile(core: &Core, view: &StateView) {
         return;
     }
     info!(?change, "changing the group");
-    let done = tokio::time::timeout(LIMIT, perform(core, change.clone())).await;
+    let done = tokio::time::timeout(CHANGE_TIMEOUT, perform(core, change.clone())).await;
     match done {
         Ok(Ok(())) => {}
         Ok(Err(error)) => warn!(?change, error, "cannot change the Raft membership"),
-        Err(_) => warn!(?change, "no quorum accepted the membership change within {LIMIT:?}"),
+        Err(_) => warn!(?change, "no quorum accepted the membership change within {CHANGE_TIMEOUT:?}"),
     }
 }
 
-/// Like [`next_change`], but learners replace the voters that have `departed`, and those get no vote. They count as caught
-/// up for a moment longer.
+/// Like [`next_change`], but replaces the `departed` voters by learners, and gives no vote to a departed member.
+/// `caught_up` alone cannot exclude those, as it stays true for a moment after a shutdown.
 fn after_shutdowns(
     state: &ClusterState,
     group: &Group,
@@ -75,10 +75,10 @@ fn after_shutdowns(
     }
 }
 
-/// Plans the next change, which never leaves fewer voters because of offline ones that still take entries. If their
-/// heartbeats do not arrive, the fault may be the leader's own, and it must not become the only voter.
+/// Plans the next change. The number of voters is never reduced because of members that are marked offline but still
+/// replicate: the leader itself may be failing to receive their heartbeats, and must not become the only voter.
 fn next_change(state: &ClusterState, group: &Group, me: u64, caught_up: impl Fn(u64) -> bool) -> Option<Change> {
-    // The default failure domain is stored with its name or without.
+    // The default failure domain is stored either as `default` or as the empty string.
     let unnamed = |member: &Member| member.failure_domain.is_empty();
     let state = with_members(state, unnamed, |member| member.failure_domain = "default".into());
     match plan(&state, group, me, &caught_up) {
@@ -115,12 +115,12 @@ pub(crate) async fn demote<'a>(core: &'a Core, view: &StateView, id: u64) -> Opt
 
 /// The group's membership, unless a change is in progress: there is never a second change at once.
 fn group(core: &Core, removing: &PendingRemovals) -> Option<Group> {
-    let seen = core.engine_metrics();
-    let settled = seen.committed_membership_config.log_id() == seen.membership_config.log_id();
+    let raft_metrics = core.engine_metrics();
+    let settled = raft_metrics.committed_membership_config.log_id() == raft_metrics.membership_config.log_id();
     if !settled {
         return None;
     }
-    let membership = seen.membership_config.membership();
+    let membership = raft_metrics.membership_config.membership();
     let joint_target = match membership.get_joint_config().as_slice() {
         [_, next] => Some(next.clone()),
         _ => None,

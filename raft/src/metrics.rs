@@ -2,7 +2,7 @@
 
 use prometheus::{Histogram, HistogramOpts, IntCounter, IntGauge, Registry};
 
-/// Names are part of the interface; a golden test guards them.
+/// The metrics of the Raft group. Their names are a public interface, which a golden test guards.
 #[derive(Debug, Clone)]
 pub(crate) struct Metrics {
     pub(crate) term: IntGauge,

@@ -18,8 +18,8 @@ pub struct Options {
     pub election_max: Duration,
     /// How long a proposal looks for a leader before it fails with `NoLeader`.
     pub leader_wait: Duration,
-    /// How long to wait for a proposal that may be in the log, before it fails with `Unknown`. Both count from the
-    /// last contact with a leader.
+    /// How long to wait for a proposal that may be in the log, before it fails with `Unknown`. Like `leader_wait`, it
+    /// counts from the last contact with a leader.
     pub commit_wait: Duration,
     /// Number of entries applied between snapshots, and number kept behind a snapshot for members that lag.
     pub snapshot_every: u64,

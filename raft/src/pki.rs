@@ -47,7 +47,7 @@ impl std::fmt::Debug for KeyAndCertificate {
 }
 
 /// Validity of certificates. Expiry revokes no access here: members are removed by id, clients by fingerprint.
-const YEARS: i64 = 20;
+const VALIDITY_YEARS: i64 = 20;
 /// Clocks of new hosts may be behind.
 const BACKDATE: Duration = Duration::days(2);
 
@@ -116,7 +116,7 @@ pub fn node_request(name: &MemberName) -> Result<NodeRequest, Error> {
 /// Signs a node's request with the cluster's CA; returns the certificate. Only the request's public key is used.
 pub fn sign_node(secrets: &Secrets, csr: &str, id: NodeId, name: &MemberName) -> Result<String, Error> {
     let now = OffsetDateTime::now_utc();
-    sign_node_for(secrets, csr, (id, name), (now - BACKDATE, now + Duration::days(365 * YEARS)))
+    sign_node_for(secrets, csr, id, name, now - BACKDATE, now + Duration::days(365 * VALIDITY_YEARS))
 }
 
 /// Makes a new key for a node, with a certificate of `authority`.
@@ -130,8 +130,10 @@ pub fn make_node(authority: &Authority, id: NodeId, name: &MemberName) -> Result
 pub(crate) fn sign_node_for(
     secrets: &Secrets,
     csr: &str,
-    (id, name): (NodeId, &MemberName),
-    (from, until): (OffsetDateTime, OffsetDateTime),
+    id: NodeId,
+    name: &MemberName,
+    from: OffsetDateTime,
+    until: OffsetDateTime,
 ) -> Result<String, Error> {
     let failed = |source| Error::Make { what: "the node's certificate", source };
     let request = CertificateSigningRequestParams::from_pem(csr).map_err(Error::Request)?;
@@ -185,7 +187,7 @@ fn params(names: Vec<String>, common_name: &str) -> Result<CertificateParams, rc
     params.distinguished_name.push(DnType::CommonName, common_name);
     let now = OffsetDateTime::now_utc();
     params.not_before = now - BACKDATE;
-    params.not_after = now + Duration::days(365 * YEARS);
+    params.not_after = now + Duration::days(365 * VALIDITY_YEARS);
     Ok(params)
 }
 

@@ -9,8 +9,8 @@ use crate::handle::lock;
 use crate::store::{Log, latest, restart, snapshot};
 use crate::{Error, NodeIdentity, Options};
 
-/// Ids of members that a copy may not know of. They are skipped, so that these members count as removed.
-const UNKNOWN_MEMBERS: u64 = 100;
+/// How many member IDs a recovery skips. Members that joined after the copy was made then count as removed.
+const SKIPPED_MEMBER_IDS: u64 = 100;
 
 /// Everything that makes a host a member. Serialised in backups.
 #[derive(Debug, Clone, Serialize, Deserialize)]
@@ -35,15 +35,15 @@ impl Replica {
         Ok(Some(Replica { identity, term, index, voters, state }))
     }
 
-    /// Makes the member that this copy was just read from the only voter. After a crash, it has either its old group or
-    /// the new one. Blocks.
+    /// Makes this host, from which the copy was just read, the only voter. After a crash, the host has either its old
+    /// group or the new one. Blocks.
     pub fn take_over(mut self, options: &Options) -> Result<(), Error> {
         let _lock = lock(&options.raft_dir)?;
-        self.begin(options)
+        self.become_only_voter(options)
     }
 
-    /// Makes an uninitialised host the member of this copy, and the only voter. After a crash, the host is either that
-    /// or still uninitialised. Blocks.
+    /// Restores the copy on an uninitialised host, which becomes the only voter. After a crash, the host is either
+    /// restored or still uninitialised. Blocks.
     pub fn restore(mut self, options: &Options) -> Result<(), Error> {
         if let Some(identity) = NodeIdentity::load(&options.identity_dir)? {
             return Err(Error::AlreadyMember(identity.cluster_id));
@@ -51,12 +51,12 @@ impl Replica {
         Log::create(&options.raft_dir, options.segment_bytes)?;
         let _lock = lock(&options.raft_dir)?;
         snapshot::remove(&options.raft_dir)?;
-        self.begin(options)?;
+        self.become_only_voter(options)?;
         self.identity.store(&options.identity_dir)
     }
 
-    fn begin(&mut self, options: &Options) -> Result<(), Error> {
-        self.state.next_node += UNKNOWN_MEMBERS;
-        restart::alone(&options.raft_dir, self.identity.node_id, self.term, self.index, &self.state)
+    fn become_only_voter(&mut self, options: &Options) -> Result<(), Error> {
+        self.state.next_node += SKIPPED_MEMBER_IDS;
+        restart::make_only_voter(&options.raft_dir, self.identity.node_id, self.term, self.index, &self.state)
     }
 }

@@ -1,4 +1,4 @@
-//! The answering side.
+//! The server side of the Raft protocol.
 //!
 //! Every call is checked first: the connection's certificate must belong to the member that the message names, and that
 //! member must not have been removed. A member that the local replica does not know yet (as far as it knows, the id was
@@ -72,7 +72,7 @@ impl Service {
         let view = self.0.current();
         match classify(&view, NodeId(from), certificate) {
             Caller::Trusted => level::check(&view, sender_level).map(|()| core),
-            // Until it has left the group, the group needs its vote to agree on its removal.
+            // Until a removed member has left the Raft group, its vote may be needed to commit that change.
             Caller::Removed if core.in_group(from) => level::check(&view, sender_level).map(|()| core),
             Caller::Removed => Err(removed::refusal(format!("member {from} was removed from the cluster"))),
             Caller::WrongCertificate if self.may_lack_certificates() => {
@@ -88,9 +88,9 @@ impl Service {
         }
     }
 
-    /// Whether this member trusts a CA that its replica does not have as the only one. The replica may then be too old to
-    /// know the caller's certificate, and only the caller can bring it up to date: this member has restarted during a
-    /// rotation of the CA, or has joined after one and replays the log.
+    /// Whether this member's trusted CAs differ from the CA in its replica: it has restarted during a rotation of the
+    /// CA, or has joined after one and replays the log. The replica may then be too old to know the caller's
+    /// certificate, and only the caller can bring it up to date.
     fn may_lack_certificates(&self) -> bool {
         self.0.identity().is_some_and(|identity| identity.ca_certificate != self.0.current().secrets.ca_certificate)
     }
@@ -219,16 +219,16 @@ impl Raft for Service {
     async fn propose(&self, request: Request<ProposeRequest>) -> Result<Response<ProposeReply>, Status> {
         let core = self.admit(certificate(&request), request.get_ref().from, request.get_ref().sender_level)?;
         let from = request.get_ref().from;
-        core.dialer.hurry(from);
+        core.dialer.mark_urgent(from);
         let reply = self.0.propose_for(&core, request.into_inner()).await?;
         // Again, in case the commit was slow.
-        core.dialer.hurry(from);
+        core.dialer.mark_urgent(from);
         Ok(Response::new(reply))
     }
 
     async fn read_index(&self, request: Request<ReadIndexRequest>) -> Result<Response<ReadIndexReply>, Status> {
         let core = self.admit(certificate(&request), request.get_ref().from, request.get_ref().sender_level)?;
-        core.dialer.hurry(request.get_ref().from);
+        core.dialer.mark_urgent(request.get_ref().from);
         Ok(Response::new(core.read_index_reply().await))
     }
 }

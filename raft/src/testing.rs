@@ -16,7 +16,7 @@ pub struct LocalCluster {
     me: NodeId,
     view: watch::Sender<StateView>,
     failures: Mutex<Vec<Failure>>,
-    /// What this replica shows instead of the view.
+    /// The outdated state that this replica shows while it lags.
     old: Mutex<Option<StateView>>,
     reads: AtomicU64,
     has_quorum: AtomicBool,
@@ -60,15 +60,15 @@ impl LocalCluster {
         self.reads.load(Ordering::Relaxed)
     }
 
-    /// Lets the next proposal of this member that is `meant` fail, and changes nothing: as when the leader changes at that
-    /// moment. Several failures happen one after another.
-    pub fn fail_next(&self, meant: fn(&Command) -> bool, error: ProposeError) {
-        self.failures.lock().unwrap_or_else(PoisonError::into_inner).push((meant, error));
+    /// Makes the next proposal that matches the predicate fail without effect, as when the leader changes at that
+    /// moment. Several failures are used in order.
+    pub fn fail_next(&self, predicate: fn(&Command) -> bool, error: ProposeError) {
+        self.failures.lock().unwrap_or_else(PoisonError::into_inner).push((predicate, error));
     }
 
     fn take_failure(&self, command: &Command) -> Result<(), ProposeError> {
         let mut failures = self.failures.lock().unwrap_or_else(PoisonError::into_inner);
-        let next = failures.iter().position(|(meant, _)| meant(command));
+        let next = failures.iter().position(|(predicate, _)| predicate(command));
         next.map_or(Ok(()), |next| Err(failures.remove(next).1))
     }
 

@@ -29,7 +29,7 @@ pub fn server_config(identity: &NodeIdentity) -> Result<Arc<ServerConfig>, Error
     let inner = WebPkiClientVerifier::builder_with_provider(roots(identity)?, basalt_tls::provider())
         .build()
         .map_err(|e| bad("the cluster's CA")(&e))?;
-    let (chain, key) = own(identity)?;
+    let (chain, key) = chain_and_key(identity)?;
     let mut config = ServerConfig::builder_with_provider(basalt_tls::server_provider())
         .with_protocol_versions(&[&rustls::version::TLS13])
         .map_err(|e| bad("TLS 1.3")(&e))?
@@ -44,7 +44,7 @@ pub fn server_config(identity: &NodeIdentity) -> Result<Arc<ServerConfig>, Error
 /// set: HTTP clients that negotiate set their own in a clone.
 pub fn client_config(identity: &NodeIdentity) -> Result<Arc<ClientConfig>, Error> {
     let bad = |what| move |e: &dyn std::fmt::Display| Error::Tls { what, why: e.to_string() };
-    let (chain, key) = own(identity)?;
+    let (chain, key) = chain_and_key(identity)?;
     let config = ClientConfig::builder_with_provider(basalt_tls::provider())
         .with_protocol_versions(&[&rustls::version::TLS13])
         .map_err(|e| bad("TLS 1.3")(&e))?
@@ -72,9 +72,9 @@ fn roots(identity: &NodeIdentity) -> Result<Arc<RootCertStore>, Error> {
     Ok(Arc::new(roots))
 }
 
-type Own = (Vec<CertificateDer<'static>>, PrivateKeyDer<'static>);
+type ChainAndKey = (Vec<CertificateDer<'static>>, PrivateKeyDer<'static>);
 
-fn own(identity: &NodeIdentity) -> Result<Own, Error> {
+fn chain_and_key(identity: &NodeIdentity) -> Result<ChainAndKey, Error> {
     let chain = vec![certificate(&identity.certificate, "the node's certificate")?];
     let key =
         PrivateKeyDer::from_pem_slice(identity.key.as_bytes()).map_err(|_| Error::Pem { what: "the node's key" })?;

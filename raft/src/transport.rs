@@ -53,7 +53,7 @@ pub(crate) enum Purpose {
 /// diverge, so the leader finds that by binary search.
 pub(crate) type Progress = openraft::raft::StreamAppendResult<crate::types::TypeConfig>;
 
-/// Most messages without an answer on one connection. The follower's engine queues as many.
+/// Maximum number of unanswered messages on one connection. The follower's engine queues as many.
 pub(crate) const WINDOW: usize = 64;
 /// Largest message. The outbox merges two batches at most, each of [`crate::types::MAX_BYTES`] and one more command.
 pub(crate) const MAX_MESSAGE: usize = 8 << 20;

@@ -56,7 +56,7 @@ pub(crate) struct Outcome(pub(crate) Option<Result<Applied, Rejected>>);
 
 /// Version of the encoding of commands.
 const ENCODING: u8 = 1;
-/// Level 11: the same, with a [`ProposalId`] before the command.
+/// The encoding from feature level 11 on, with a [`ProposalId`] before the command.
 const ENCODING_WITH_ID: u8 = 2;
 
 /// Random bytes by which a member recognizes its own command in the log.

@@ -11,15 +11,15 @@ use crate::calendar;
 use crate::snapshot_schedule::MINUTE;
 
 /// Minutes that a backup may take to begin.
-const GRACE: u64 = 60;
-/// Minutes that cover a monthly schedule.
+const GRACE_MINUTES: u64 = 60;
+/// The minutes of 32 days, which is enough to contain one time of a monthly schedule.
 pub const MONTH: u64 = 32 * 24 * 60;
 
 /// The times at which backups were last due. Many volumes share few schedules, so each is evaluated once.
 #[derive(Debug)]
 pub struct DueTimes {
     now: Timestamp,
-    /// By the target and the volume's own schedule.
+    /// The last due time, by backup target and by the volume's own schedule.
     known: BTreeMap<(BackupTargetName, Option<String>), Option<Timestamp>>,
 }
 
@@ -53,7 +53,7 @@ impl DueTimes {
 
 /// Returns the last time of a schedule at which a backup should have begun by now.
 fn last_due(schedule: &Schedule, now: Timestamp) -> Option<Timestamp> {
-    let last = (now.0 / MINUTE).saturating_sub(GRACE);
+    let last = (now.0 / MINUTE).saturating_sub(GRACE_MINUTES);
     let mut times = (last.saturating_sub(MONTH)..=last).rev().map(|minute| Timestamp(minute * MINUTE));
     times.find(|at| schedule.names(calendar::minute(*at)))
 }

@@ -1,4 +1,4 @@
-//! Resources that each member has already promised, and those that a batch of requests adds.
+//! The resources that are committed to instances on each member, and those that a batch of requests adds.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -11,9 +11,9 @@ use basalt_model::{ClusterState, PoolName, ProjectName};
 use crate::Request;
 use crate::ledger::Sums;
 
-/// One member, and the resources that it has promised.
+/// One member as a candidate for placement, with the resources that are committed on it.
 #[derive(Clone)]
-pub(crate) struct Seat<'a> {
+pub(crate) struct Candidate<'a> {
     pub(crate) member: &'a Member,
     /// Load from its last heartbeat.
     pub(crate) load: Option<Load>,
@@ -24,29 +24,30 @@ pub(crate) struct Seat<'a> {
     pub(crate) instances: u64,
     /// Sum of `limits.memory` over the instances that set it, in bytes.
     pub(crate) memory: u64,
-    /// The part of that which is in huge pages.
+    /// The part of `memory` that is in huge pages.
     pub(crate) huge_pages: u64,
     /// Number of instances without `limits.memory`.
     pub(crate) unlimited: u64,
-    /// Total size of root disks, by pool. Storage volumes reserve nothing: what they hold is not free.
+    /// Total size of root disks, by pool. Storage volumes reserve nothing: they only reduce the measured free space.
     pub(crate) disk: BTreeMap<PoolName, u64>,
-    /// Parts of `memory` and `disk` that were promised in this batch: live figures do not include them yet.
-    pub(crate) fresh_memory: u64,
-    pub(crate) fresh_disk: BTreeMap<PoolName, u64>,
+    /// The parts of `memory` and `disk` that were committed in this batch, which the measured load does not include
+    /// yet.
+    pub(crate) batch_memory: u64,
+    pub(crate) batch_disk: BTreeMap<PoolName, u64>,
 }
 
-impl Seat<'_> {
+impl Candidate<'_> {
     /// Returns the request's memory in bytes, if it were placed on this member.
     pub(crate) fn memory_of(&self, wanted: Option<Memory>) -> u64 {
         wanted.map_or(0, |m| m.on_host(self.member.announced.memory))
     }
 
-    /// Returns how much memory may be promised where a member has `bytes`.
+    /// Returns how much memory may be committed for `bytes` of physical memory on this member.
     pub(crate) fn overcommitted(&self, bytes: u64) -> u64 {
         u64::try_from(u128::from(bytes) * u128::from(self.overcommit_percent) / 100).unwrap_or(u64::MAX)
     }
 
-    fn promise(&mut self, wanted: Option<Memory>, in_huge_pages: bool) -> u64 {
+    fn commit_memory(&mut self, wanted: Option<Memory>, in_huge_pages: bool) -> u64 {
         let bytes = self.memory_of(wanted);
         self.instances += 1;
         self.unlimited += u64::from(wanted.is_none());
@@ -63,7 +64,8 @@ impl Seat<'_> {
 pub(crate) struct Domain {
     /// Number of members that accept instances.
     pub(crate) open: u64,
-    /// Number of instances in the domain, for each family in the requests.
+    /// Number of instances in the domain, for each family in the requests. A family is the instances of a project whose
+    /// names have the same stem, such as `web-1` and `web-2`.
     families: BTreeMap<ProjectName, BTreeMap<String, u64>>,
 }
 
@@ -86,34 +88,34 @@ impl Domain {
     }
 }
 
-/// All members with their sums, in order of id.
+/// The capacity of the whole cluster: all members as candidates, in order of ID, and their failure domains.
 #[derive(Clone)]
-pub(crate) struct Board<'a> {
+pub(crate) struct ClusterCapacity<'a> {
     pub(crate) view: &'a ClusterState,
-    pub(crate) seats: Vec<Seat<'a>>,
+    pub(crate) candidates: Vec<Candidate<'a>>,
     pub(crate) domains: Vec<Domain>,
 }
 
-impl<'a> Board<'a> {
+impl<'a> ClusterCapacity<'a> {
     /// Computes the sums over `view` that `requests` need.
     pub(crate) fn new(view: &'a ClusterState, liveness: &dyn Liveness, requests: &[Request]) -> Self {
         let families = families(requests);
         Self::with(view, liveness, requests, &Sums::of(view, |project, stem| families.contains(&(project, stem))))
     }
 
-    /// Like [`Board::new`], with sums that are known.
+    /// Like [`Self::new`], with sums that are already computed.
     pub(crate) fn with(view: &'a ClusterState, liveness: &dyn Liveness, requests: &[Request], sums: &Sums) -> Self {
-        let mut board = Board { view, seats: Vec::new(), domains: Vec::new() };
-        board.seat_members(liveness);
-        board.enter(sums, requests);
-        board
+        let mut capacity = ClusterCapacity { view, candidates: Vec::new(), domains: Vec::new() };
+        capacity.add_members(liveness);
+        capacity.add_sums(sums, requests);
+        capacity
     }
 
-    fn seat_members(&mut self, liveness: &dyn Liveness) {
+    fn add_members(&mut self, liveness: &dyn Liveness) {
         let mut names: BTreeMap<&str, usize> = BTreeMap::new();
         for member in self.view.members.values() {
             let next = names.len();
-            // The default failure domain is stored with its name or without.
+            // The default failure domain is stored either as `default` or as the empty string.
             let name = if member.failure_domain.is_empty() { "default" } else { member.failure_domain.as_str() };
             let domain = *names.entry(name).or_insert(next);
             if domain == self.domains.len() {
@@ -121,7 +123,7 @@ impl<'a> Board<'a> {
             }
             let open = member.duty == Duty::Active && member.health == Health::Online;
             self.domains[domain].open += u64::from(open);
-            self.seats.push(Seat {
+            self.candidates.push(Candidate {
                 member,
                 load: liveness.load(member.id),
                 domain,
@@ -131,47 +133,47 @@ impl<'a> Board<'a> {
                 huge_pages: 0,
                 unlimited: 0,
                 disk: BTreeMap::new(),
-                fresh_memory: 0,
-                fresh_disk: BTreeMap::new(),
+                batch_memory: 0,
+                batch_disk: BTreeMap::new(),
             });
         }
     }
 
-    fn enter(&mut self, sums: &Sums, requests: &[Request]) {
+    fn add_sums(&mut self, sums: &Sums, requests: &[Request]) {
         let narrow = |sum: i128| u64::try_from(sum).unwrap_or(u64::MAX);
         let families = families(requests);
-        for seat in &mut self.seats {
-            let Some(promised) = sums.on(seat.member.id) else { continue };
-            seat.instances = narrow(promised.instances);
-            seat.memory = narrow(promised.memory);
-            seat.huge_pages = narrow(promised.huge_pages);
-            seat.unlimited = narrow(promised.unlimited);
-            seat.disk = promised.disk.iter().map(|(pool, size)| (pool.clone(), narrow(*size))).collect();
+        for candidate in &mut self.candidates {
+            let Some(committed) = sums.on(candidate.member.id) else { continue };
+            candidate.instances = narrow(committed.instances);
+            candidate.memory = narrow(committed.memory);
+            candidate.huge_pages = narrow(committed.huge_pages);
+            candidate.unlimited = narrow(committed.unlimited);
+            candidate.disk = committed.disk.iter().map(|(pool, size)| (pool.clone(), narrow(*size))).collect();
             for (project, stem) in &families {
-                self.domains[seat.domain].add(project, stem, narrow(promised.family(project, stem)));
+                self.domains[candidate.domain].add(project, stem, narrow(committed.family(project, stem)));
             }
         }
     }
 
-    /// Books `request` on the member at index `at`, so that later requests in the batch take it into account.
-    pub(crate) fn book(&mut self, at: usize, request: &Request) {
-        let seat = &mut self.seats[at];
-        let bytes = seat.promise(request.memory, request.huge_pages);
+    /// Commits the resources of `request` on the member at index `at`, so that later requests in the batch see them.
+    pub(crate) fn allocate(&mut self, at: usize, request: &Request) {
+        let candidate = &mut self.candidates[at];
+        let bytes = candidate.commit_memory(request.memory, request.huge_pages);
         if !request.huge_pages {
-            seat.fresh_memory = seat.fresh_memory.saturating_add(bytes);
+            candidate.batch_memory = candidate.batch_memory.saturating_add(bytes);
         }
         if let (Some(pool), Some(size)) = (&request.pool, request.disk) {
-            for sums in [&mut seat.disk, &mut seat.fresh_disk] {
-                promise_disk(sums, pool, size);
+            for sums in [&mut candidate.disk, &mut candidate.batch_disk] {
+                commit_disk(sums, pool, size);
             }
         }
-        self.domains[seat.domain].add(&request.project, request.stem(), 1);
+        self.domains[candidate.domain].add(&request.project, request.stem(), 1);
     }
 
-    /// Takes the instance of `request` from the family in its domain. What it was promised stays promised: live figures do
-    /// not show yet that it is free.
+    /// Removes the instance of `request` from the count of its family in the member's failure domain. Its resources
+    /// stay committed, because the measured load does not show them as free yet.
     pub(crate) fn leave(&mut self, at: usize, request: &Request) {
-        let domain = self.seats[at].domain;
+        let domain = self.candidates[at].domain;
         self.domains[domain].remove(&request.project, request.stem());
     }
 }
@@ -180,7 +182,7 @@ fn families(requests: &[Request]) -> BTreeSet<(&ProjectName, &str)> {
     requests.iter().map(|request| (&request.project, request.stem())).collect()
 }
 
-fn promise_disk(sums: &mut BTreeMap<PoolName, u64>, pool: &PoolName, size: u64) {
+fn commit_disk(sums: &mut BTreeMap<PoolName, u64>, pool: &PoolName, size: u64) {
     match sums.get_mut(pool) {
         Some(held) => *held = held.saturating_add(size),
         None => drop(sums.insert(pool.clone(), size)),

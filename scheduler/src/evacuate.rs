@@ -18,8 +18,8 @@ use basalt_model::member::Duty;
 use basalt_model::port::Liveness;
 use basalt_model::{ClusterState, Command, InstanceId, NodeId, Timestamp, keys};
 
-pub(crate) use self::action::{away, runs_on};
-use self::action::{elsewhere, paused};
+use self::action::{paused_blocker, request_elsewhere};
+pub(crate) use self::action::{stays_running, target_elsewhere};
 pub use self::capacity::Destinations;
 pub use self::forecast::{Forecast, Guest, forecast, forecast_return};
 use crate::place::fits;
@@ -31,7 +31,7 @@ pub fn evacuations(
     destinations: &mut Destinations,
     now: Timestamp,
 ) -> Vec<Command> {
-    destinations.follow(view, liveness);
+    destinations.update(view, liveness);
     let planner = Planner { view, liveness, destinations, now };
     let mut commands: Vec<Command> = view.instances.unsettled().filter_map(|i| planner.migration(i)).collect();
     for member in view.members.values() {
@@ -46,7 +46,7 @@ pub fn evacuations(
 pub fn give_up_move(view: &ClusterState, id: InstanceId, why: &str, now: Timestamp) -> Option<Command> {
     let instance = view.instances.get(&id)?;
     let evacuation = instance.pending.evacuation.as_ref()?;
-    Some(stuck(instance, evacuation, why, now))
+    Some(abandon_move(instance, evacuation, why, now))
 }
 
 struct Planner<'a> {
@@ -56,24 +56,24 @@ struct Planner<'a> {
     now: Timestamp,
 }
 
-/// Whether a guest is stopped, so that it can be moved. Running containers need not be.
-enum Down {
-    Yes,
-    NotYet,
+/// Whether a guest has stopped, for the moves that need it stopped.
+enum StopProgress {
+    Stopped,
+    Stopping,
     /// The guest must be asked to stop, for the first time or again.
-    Ask(StopMode),
-    Never(String),
+    NeedsStop(StopMode),
+    CannotStop(String),
 }
 
 impl Planner<'_> {
     /// Returns the next step for an instance that is being evacuated or restored.
     fn migration(&self, instance: &Instance) -> Option<Command> {
         let evacuation = instance.pending.evacuation.as_ref()?;
-        let Placement::On { node, .. } = instance.placement else { return self.call_off(instance, evacuation) };
+        let Placement::On { node, .. } = instance.placement else { return self.abort_move(instance, evacuation) };
         if instance.run.intent == Intent::Deleted {
             return None;
         }
-        let open = self.is_open(evacuation.origin);
+        let open = self.accepts_instances(evacuation.origin);
         match evacuation.stage {
             Stage::Idle if !self.view.members.contains_key(&evacuation.origin) => Some(self.step(instance, None)),
             Stage::Idle => None,
@@ -86,46 +86,46 @@ impl Planner<'_> {
             Stage::Leaving { from, moves: true } if node == from && evacuation.starts && has_ended(instance) => {
                 Some(self.stay_down(instance, evacuation))
             }
-            // It has left its member, or that accepts instances again before it has.
-            Stage::Leaving { from, .. } if node != from || self.is_open(from) => {
+            // The instance has left its member, or the member was restored before the instance could leave.
+            Stage::Leaving { from, .. } if node != from || self.accepts_instances(from) => {
                 Some(self.arrive(instance, evacuation, None))
             }
-            // It resumes when that member is back.
+            // The evacuation resumes when the member is online again.
             Stage::Leaving { .. } if !self.view.online(node) => None,
-            // One that could not be moved while it ran is not stopped for another attempt.
+            // An instance whose live migration has failed is not stopped for another attempt.
             Stage::Leaving { from, moves: true }
-                if runs_on(self.view, instance) || instance.pending.move_failed.is_some() =>
+                if stays_running(self.view, instance) || instance.pending.move_failed.is_some() =>
             {
                 Some(self.depart(instance, evacuation, self.destination(instance, from)))
             }
-            // It was paused after its turn had come.
-            Stage::Leaving { moves: true, .. } if let Some(why) = paused(self.view, instance) => {
-                Some(stuck(instance, evacuation, &why, self.now))
+            // The guest was paused after its evacuation had begun.
+            Stage::Leaving { moves: true, .. } if let Some(why) = paused_blocker(self.view, instance) => {
+                Some(abandon_move(instance, evacuation, &why, self.now))
             }
-            Stage::Leaving { from, moves } => match self.down(instance) {
-                Down::Yes if moves => self.depart_stopped(instance, evacuation, from),
-                Down::Yes => Some(self.rest(instance, evacuation, None)),
+            Stage::Leaving { from, moves } => match self.stop_progress(instance) {
+                StopProgress::Stopped if moves => self.depart_stopped(instance, evacuation, from),
+                StopProgress::Stopped => Some(self.set_idle(instance, evacuation, None)),
                 other => self.wait(instance, evacuation, other),
             },
             Stage::Returning if node == evacuation.origin && open => Some(self.arrive(instance, evacuation, None)),
             // The member is being evacuated again.
-            Stage::Returning if node == evacuation.origin => Some(self.rest(instance, evacuation, None)),
+            Stage::Returning if node == evacuation.origin => Some(self.set_idle(instance, evacuation, None)),
             Stage::Returning if !open => {
                 Some(self.arrive(instance, evacuation, Some("its member was evacuated again, or removed")))
             }
             Stage::Returning if !self.view.online(node) => Some(self.leave_behind(instance, evacuation, node)),
             Stage::Returning if evacuation.starts && has_ended(instance) => Some(self.stay_down(instance, evacuation)),
-            Stage::Returning if runs_on(self.view, instance) || instance.pending.move_failed.is_some() => {
+            Stage::Returning if stays_running(self.view, instance) || instance.pending.move_failed.is_some() => {
                 Some(self.depart(instance, evacuation, Some(evacuation.origin)))
             }
-            Stage::Returning if let Some(why) = paused(self.view, instance) => {
-                Some(stuck(instance, evacuation, &why, self.now))
+            Stage::Returning if let Some(why) = paused_blocker(self.view, instance) => {
+                Some(abandon_move(instance, evacuation, &why, self.now))
             }
-            Stage::Returning => match self.down(instance) {
-                Down::Yes => self.depart_stopped(instance, evacuation, evacuation.origin),
+            Stage::Returning => match self.stop_progress(instance) {
+                StopProgress::Stopped => self.depart_stopped(instance, evacuation, evacuation.origin),
                 other => self.wait(instance, evacuation, other),
             },
-            // Its owner was lost before it started there. It starts when its owner is back.
+            // The target went offline before the guest started there. The guest starts when the target is back.
             Stage::Arrived if !instance.settled() && node != evacuation.origin && !self.view.online(node) => {
                 Some(self.leave_behind(instance, evacuation, node))
             }
@@ -135,18 +135,20 @@ impl Planner<'_> {
     }
 
     /// Whether a member accepts instances.
-    fn is_open(&self, node: NodeId) -> bool {
+    fn accepts_instances(&self, node: NodeId) -> bool {
         self.view.members.get(&node).is_some_and(|member| member.duty == Duty::Active)
     }
 
-    /// Aborts a move that is not wanted any more, or that could take minutes to fail, unless the guest is down for its last
-    /// changes.
-    fn call_off(&self, instance: &Instance, evacuation: &Evacuation) -> Option<Command> {
+    /// Aborts a move that is no longer wanted, or whose source is offline, so that it could take minutes to fail. A
+    /// move that has reached its cutover is left to finish.
+    fn abort_move(&self, instance: &Instance, evacuation: &Evacuation) -> Option<Command> {
         let is_copied = |stage: Option<LiveStage>| stage.is_none_or(|stage| stage == LiveStage::Copying);
         let moving = instance.placement.moving().filter(|moving| is_copied(moving.stage()))?;
         let reason = match evacuation.stage {
-            Stage::Leaving { from, .. } if self.is_open(from) => "its member accepts instances again".to_owned(),
-            Stage::Returning if !self.view.online(moving.from) => absence(self.view, moving.from),
+            Stage::Leaving { from, .. } if self.accepts_instances(from) => {
+                "its member accepts instances again".to_owned()
+            }
+            Stage::Returning if !self.view.online(moving.from) => offline_reason(self.view, moving.from),
             Stage::Leaving { .. } | Stage::Returning | Stage::Arrived | Stage::Idle => return None,
         };
         let id = instance.id;
@@ -154,24 +156,25 @@ impl Planner<'_> {
         Some(Command::Instance(InstanceCommand::AbortMove { id, target_epoch, reason }))
     }
 
-    /// Leaves an instance on its member, which is offline. What was stopped there for its way runs again when that is back.
+    /// Leaves an instance on its offline member. A guest that was stopped for the move starts again when the member is
+    /// back.
     fn leave_behind(&self, instance: &Instance, evacuation: &Evacuation, node: NodeId) -> Command {
         let starts = evacuation.under_way() && evacuation.starts && instance.run.intent == Intent::Stopped;
-        let failed = Some(absence(self.view, node));
+        let failed = Some(offline_reason(self.view, node));
         let rest = Evacuation { stage: Stage::Idle, failed, ..evacuation.clone() };
         command(instance, Some(rest), starts.then(|| (Intent::Running, StopMode::default())), self.now)
     }
 
-    /// Moves an instance without starting it again.
+    /// Records that the guest must not be started after its move.
     fn stay_down(&self, instance: &Instance, evacuation: &Evacuation) -> Command {
         self.step(instance, Some(Evacuation { starts: false, ..evacuation.clone() }))
     }
 
-    /// Returns where an instance of `from` was to go when the evacuation began, if that is still possible. Otherwise, the
-    /// leader chooses again.
+    /// Returns the target that was chosen for an instance when the evacuation of `from` began, if it still fits. With
+    /// `None`, the leader chooses again.
     fn destination(&self, instance: &Instance, from: NodeId) -> Option<NodeId> {
         let chosen = self.destinations.of(from, instance.id)?;
-        let request = elsewhere(self.view, instance).ok()?;
+        let request = request_elsewhere(self.view, instance).ok()?;
         fits(self.view, self.liveness, &request, chosen).is_ok().then_some(chosen)
     }
 
@@ -183,7 +186,7 @@ impl Planner<'_> {
             Intent::Frozen => !instance.runs(),
             Intent::Stopped | Intent::Deleted => false,
         };
-        // One that had ended by itself before is left like that.
+        // A guest that had shut down by itself before the move is not expected to run.
         let failed = if evacuation.starts && is_down {
             Some(report.and_then(|r| r.reason.clone()).unwrap_or_else(|| "it did not start".into()))
         } else {
@@ -199,32 +202,32 @@ impl Planner<'_> {
         }
     }
 
-    fn wait(&self, instance: &Instance, evacuation: &Evacuation, down: Down) -> Option<Command> {
+    fn wait(&self, instance: &Instance, evacuation: &Evacuation, down: StopProgress) -> Option<Command> {
         match down {
-            Down::Yes | Down::NotYet => None,
-            Down::Ask(stop) => {
+            StopProgress::Stopped | StopProgress::Stopping => None,
+            StopProgress::NeedsStop(stop) => {
                 let id = instance.id;
                 let intent = Intent::Stopped;
                 let at = self.now;
                 Some(Command::Instance(InstanceCommand::SetRun { id, intent, restart: false, stop, at }))
             }
-            Down::Never(why) => Some(self.rest(instance, evacuation, Some(why))),
+            StopProgress::CannotStop(why) => Some(self.set_idle(instance, evacuation, Some(why))),
         }
     }
 
-    fn down(&self, instance: &Instance) -> Down {
+    fn stop_progress(&self, instance: &Instance) -> StopProgress {
         if instance.run.intent != Intent::Stopped {
-            return Down::Ask(self.stop_mode(instance, false));
+            return StopProgress::NeedsStop(self.stop_mode(instance, false));
         }
         match instance.phase() {
-            Some(_) | None if !instance.settled() => Down::NotYet,
-            Some(Phase::Stopped | Phase::Failed) => Down::Yes,
+            Some(_) | None if !instance.settled() => StopProgress::Stopping,
+            Some(Phase::Stopped | Phase::Failed) => StopProgress::Stopped,
             Some(Phase::Running | Phase::Frozen) if instance.run.stop.force => {
                 let reason = instance.current_report().and_then(|r| r.reason.clone());
-                Down::Never(reason.unwrap_or_else(|| "it cannot be stopped".into()))
+                StopProgress::CannotStop(reason.unwrap_or_else(|| "it cannot be stopped".into()))
             }
-            Some(Phase::Running | Phase::Frozen) => Down::Ask(self.stop_mode(instance, true)),
-            None => Down::NotYet,
+            Some(Phase::Running | Phase::Frozen) => StopProgress::NeedsStop(self.stop_mode(instance, true)),
+            None => StopProgress::Stopping,
         }
     }
 
@@ -237,12 +240,18 @@ impl Planner<'_> {
 
     /// Begins the move, unless it has already failed for a reason that would recur.
     fn depart(&self, instance: &Instance, evacuation: &Evacuation, to: Option<NodeId>) -> Command {
-        let retries = was_interrupted(instance) && runs_on(self.view, instance);
-        if let Some(why) = instance.pending.move_failed.as_ref().filter(|_| !retries) {
-            return stuck(instance, evacuation, why, self.now);
+        let retries = was_interrupted(instance) && stays_running(self.view, instance);
+        if let Some(why) = &instance.pending.move_failed
+            && !retries
+        {
+            return abandon_move(instance, evacuation, why, self.now);
         }
         let plan = MovePlan {
-            target: if to == Some(evacuation.origin) { evacuation.target.clone() } else { away(&evacuation.target) },
+            target: if to == Some(evacuation.origin) {
+                evacuation.target.clone()
+            } else {
+                target_elsewhere(&evacuation.target)
+            },
             project: instance.project.clone(),
             name: instance.name.clone(),
             spec: instance.spec.clone(),
@@ -250,7 +259,7 @@ impl Planner<'_> {
         let id = instance.id;
         let plan = Box::new(plan);
         let expect = Some(instance.generation);
-        Command::Instance(if runs_on(self.view, instance) {
+        Command::Instance(if stays_running(self.view, instance) {
             InstanceCommand::MoveRunning { id, to, plan, expect, budget_ms: None, may_restart: true }
         } else {
             InstanceCommand::Move { id, to, plan, expect }
@@ -263,7 +272,7 @@ impl Planner<'_> {
         arrive(instance, evacuation, failed, self.now)
     }
 
-    fn rest(&self, instance: &Instance, evacuation: &Evacuation, failed: Option<String>) -> Command {
+    fn set_idle(&self, instance: &Instance, evacuation: &Evacuation, failed: Option<String>) -> Command {
         self.step(instance, Some(Evacuation { stage: Stage::Idle, failed, ..evacuation.clone() }))
     }
 
@@ -272,16 +281,19 @@ impl Planner<'_> {
     }
 }
 
-fn absence(view: &ClusterState, node: NodeId) -> String {
+fn offline_reason(view: &ClusterState, node: NodeId) -> String {
     let name = view.members.get(&node).map_or("another member", |member| member.name.as_str());
     format!("it is on {name}, which is offline")
 }
 
-/// Whether a guest that was to run has ended by itself. After a move that has failed, it may only have failed to start again.
+/// Whether a guest that should run has shut down by itself. After a failed move this is `false`: the guest may only
+/// have failed to start again.
 fn has_ended(instance: &Instance) -> bool {
     let is_to_run = instance.run.intent == Intent::Running && instance.settled();
-    let report = instance.current_report().filter(|_| is_to_run && instance.pending.move_failed.is_none());
-    report.is_some_and(|report| !report.phase.runs() && !report.starts_by_itself())
+    if !is_to_run || instance.pending.move_failed.is_some() {
+        return false;
+    }
+    instance.current_report().is_some_and(|report| !report.phase.runs() && !report.starts_by_itself())
 }
 
 /// Whether the last move was aborted only because the agent of its target restarted.
@@ -300,7 +312,7 @@ fn command(instance: &Instance, to: Option<Evacuation>, run: Option<(Intent, Sto
 }
 
 fn arrive(instance: &Instance, evacuation: &Evacuation, failed: Option<&str>, at: Timestamp) -> Command {
-    // The host of one that could not be moved may have booted since.
+    // A guest that could not be moved may be down because its host has rebooted since.
     let is_down = instance.run.intent == Intent::Stopped || instance.settled() && !instance.runs();
     let run = evacuation.starts && is_down;
     let evacuation = Evacuation { stage: Stage::Arrived, failed: failed.map(str::to_owned), ..evacuation.clone() };
@@ -308,7 +320,7 @@ fn arrive(instance: &Instance, evacuation: &Evacuation, failed: Option<&str>, at
 }
 
 /// Handles an instance that cannot be moved: it stays, and keeps running if its member is not being evacuated.
-fn stuck(instance: &Instance, evacuation: &Evacuation, why: &str, at: Timestamp) -> Command {
+fn abandon_move(instance: &Instance, evacuation: &Evacuation, why: &str, at: Timestamp) -> Command {
     match evacuation.stage {
         Stage::Returning => arrive(instance, evacuation, Some(why), at),
         Stage::Leaving { .. } | Stage::Arrived | Stage::Idle => {

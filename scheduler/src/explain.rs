@@ -19,7 +19,8 @@ pub fn explain(name: &InstanceName, reasons: &[(MemberName, Reason)]) -> String 
 pub fn without_load(message: &str) -> String {
     let figures = |part: &str| {
         let shortage = part.find(": not enough ")? + 2;
-        Some(shortage + part[shortage..].find(": ").filter(|_| part.contains(" needed"))?)
+        let colon = part[shortage..].find(": ")?;
+        part.contains(" needed").then_some(shortage + colon)
     };
     message.split("; ").map(|part| figures(part).map_or(part, |at| &part[..at])).collect::<Vec<_>>().join("; ")
 }

@@ -10,7 +10,7 @@ use basalt_model::volume::CustomVolume;
 use basalt_model::{ClusterState, GroupName, MemberName, NetworkName, NodeId, PoolName, VolumeName, keys};
 
 use crate::Request;
-use crate::capacity::Seat;
+use crate::capacity::Candidate;
 use crate::size::bytes;
 
 /// Reason why a member cannot take a request: the first one found, from the most obvious to the most specific.
@@ -88,7 +88,7 @@ pub enum Reason {
 }
 
 impl Reason {
-    /// Whether the reason may be gone in a few seconds: the member has just joined, or has just fallen silent.
+    /// Whether the reason may be gone in a few seconds: the member has just joined, or has just missed heartbeats.
     pub fn passing(&self) -> bool {
         match self {
             Reason::Silent { .. } | Reason::PoolPending(_) => true,
@@ -125,31 +125,31 @@ impl Reason {
 }
 
 /// A member whose load is older than this is not chosen: it has missed heartbeats.
-pub(crate) const SILENCE: std::time::Duration = std::time::Duration::from_secs(4);
+pub(crate) const MAX_LOAD_AGE: std::time::Duration = std::time::Duration::from_secs(4);
 
 /// Checks whether the member can take `request`.
-pub(crate) fn check(view: &ClusterState, seat: &Seat<'_>, request: &Request) -> Result<(), Reason> {
-    target(seat.member, request)?;
+pub(crate) fn check(view: &ClusterState, candidate: &Candidate<'_>, request: &Request) -> Result<(), Reason> {
+    check_target(candidate.member, request)?;
     if let Some(groups) = &request.groups
-        && groups.is_disjoint(&seat.member.groups)
+        && groups.is_disjoint(&candidate.member.groups)
     {
         return Err(Reason::ClosedToProject);
     }
-    if let Some(load) = seat.load.as_ref().filter(|load| load.age > SILENCE) {
+    if let Some(load) = candidate.load.as_ref().filter(|load| load.age > MAX_LOAD_AGE) {
         return Err(Reason::Silent { secs: load.age.as_secs() });
     }
-    vm(seat.member, request)?;
-    request.pool.as_ref().map_or(Ok(()), |name| pool(view, seat, name, request.disk.unwrap_or(0)))?;
-    volumes(view, seat, request)?;
+    check_vm(candidate.member, request)?;
+    request.pool.as_ref().map_or(Ok(()), |name| check_pool(view, candidate, name, request.disk.unwrap_or(0)))?;
+    check_volumes(view, candidate, request)?;
     if let Some(missing) = request.networks.iter().find(|n| !view.networks.contains_key(*n)) {
         return Err(Reason::NoNetwork(missing.name.clone()));
     }
-    cpu(seat.member, request)?;
-    huge_pages(seat, request)?;
-    memory(seat, request)
+    check_cpu(candidate.member, request)?;
+    check_huge_pages(candidate, request)?;
+    check_memory(candidate, request)
 }
 
-fn target(member: &Member, request: &Request) -> Result<(), Reason> {
+fn check_target(member: &Member, request: &Request) -> Result<(), Reason> {
     if request.not == Some(member.id) {
         return Err(Reason::There);
     }
@@ -176,7 +176,7 @@ fn target(member: &Member, request: &Request) -> Result<(), Reason> {
     }
 }
 
-fn vm(member: &Member, request: &Request) -> Result<(), Reason> {
+fn check_vm(member: &Member, request: &Request) -> Result<(), Reason> {
     let has = &member.announced.architecture;
     if !request.architecture.is_empty() && *has != request.architecture {
         return Err(Reason::Architecture { has: has.clone(), wants: request.architecture.clone() });
@@ -186,7 +186,7 @@ fn vm(member: &Member, request: &Request) -> Result<(), Reason> {
     }
     let engine = member.announced.drivers.get(request.kind.as_str()).ok_or(Reason::Kind { kind: request.kind })?;
     if !request.may_restart {
-        resumes(member, request)?;
+        check_vm_can_resume(member, request)?;
     }
     if request.nested && member.announced.offer.is_some_and(|offer| !offer.nested) {
         return Err(Reason::NotNested);
@@ -200,7 +200,7 @@ fn vm(member: &Member, request: &Request) -> Result<(), Reason> {
 }
 
 /// Checks whether a running VM can continue on the member. If either CPU is unknown, the member itself decides later.
-pub(crate) fn resumes(member: &Member, request: &Request) -> Result<(), Reason> {
+pub(crate) fn check_vm_can_resume(member: &Member, request: &Request) -> Result<(), Reason> {
     match (request.emulated, member.announced.emulates) {
         (Some(false), true) => return Err(Reason::NoKvm),
         (Some(true), false) => return Err(Reason::Kvm),
@@ -220,9 +220,9 @@ fn is_newer(machine_type: &str, qemu: &str) -> bool {
     wants.zip(version(qemu)).is_some_and(|(wants, has)| wants > has)
 }
 
-fn pool(view: &ClusterState, seat: &Seat<'_>, name: &PoolName, needed: u64) -> Result<(), Reason> {
+fn check_pool(view: &ClusterState, candidate: &Candidate<'_>, name: &PoolName, needed: u64) -> Result<(), Reason> {
     let Some(pool) = view.pools.get(name) else { return Err(Reason::NoPool(name.clone())) };
-    let total = match pool.status.get(&seat.member.id) {
+    let total = match pool.status.get(&candidate.member.id) {
         Some(PoolStatus::Ready { total }) => *total,
         Some(PoolStatus::Failed { reason }) => {
             return Err(Reason::PoolNotReady { pool: name.clone(), why: reason.clone() });
@@ -233,10 +233,10 @@ fn pool(view: &ClusterState, seat: &Seat<'_>, name: &PoolName, needed: u64) -> R
         // The space is the same from every member, and a move needs none. The pool refuses new volumes when it is full.
         return Ok(());
     }
-    let promised = total.saturating_sub(seat.disk.get(name).copied().unwrap_or(0));
-    let live = seat.load.as_ref().and_then(|load| load.pool_free.get(name.as_str()));
-    let live = live.map(|free| free.saturating_sub(seat.fresh_disk.get(name).copied().unwrap_or(0)));
-    let free = live.map_or(promised, |live| live.min(promised));
+    let uncommitted = total.saturating_sub(candidate.disk.get(name).copied().unwrap_or(0));
+    let live = candidate.load.as_ref().and_then(|load| load.pool_free.get(name.as_str()));
+    let live = live.map(|free| free.saturating_sub(candidate.batch_disk.get(name).copied().unwrap_or(0)));
+    let free = live.map_or(uncommitted, |live| live.min(uncommitted));
     if needed > free || live == Some(0) {
         Err(Reason::Disk { pool: name.clone(), free, total, needed })
     } else {
@@ -245,17 +245,17 @@ fn pool(view: &ClusterState, seat: &Seat<'_>, name: &PoolName, needed: u64) -> R
 }
 
 /// Checks that the member has all volumes of the instance, or can take them: it cannot use those of others.
-fn volumes(view: &ClusterState, seat: &Seat<'_>, request: &Request) -> Result<(), Reason> {
-    let member = seat.member;
+fn check_volumes(view: &ClusterState, candidate: &Candidate<'_>, request: &Request) -> Result<(), Reason> {
+    let member = candidate.member;
     for (pool, name) in &request.volumes {
         let mut named = view.volumes_named(pool, &request.project, name);
         if let Some(volume) = named.find(|volume| request.carried.contains(&volume.id) && volume.owner != member.id) {
-            takes(view, seat, volume)?;
+            check_volume_can_move(view, candidate, volume)?;
             continue;
         }
         let follows = |volume: &&CustomVolume| view.is_shared_pool(pool) && view.user_on_holder(volume).is_none();
         if let Some(volume) = view.volumes_named(pool, &request.project, name).find(follows) {
-            takes(view, seat, volume)?;
+            check_volume_can_move(view, candidate, volume)?;
             continue;
         }
         let owners = view.volumes_named(pool, &request.project, name).filter(|volume| volume.is_ready());
@@ -273,15 +273,15 @@ fn volumes(view: &ClusterState, seat: &Seat<'_>, request: &Request) -> Result<()
 }
 
 /// Checks that a volume can move to the member. Only its owner knows its usage, which the move itself queries.
-fn takes(view: &ClusterState, seat: &Seat<'_>, volume: &CustomVolume) -> Result<(), Reason> {
-    if view.has_namesake(seat.member.id, volume) {
+fn check_volume_can_move(view: &ClusterState, candidate: &Candidate<'_>, volume: &CustomVolume) -> Result<(), Reason> {
+    if view.has_namesake(candidate.member.id, volume) {
         return Err(Reason::VolumeNamesake { volume: volume.name.clone(), pool: volume.pool.clone() });
     }
     let refused = |why| Reason::VolumePool { volume: volume.name.clone(), why: Box::new(why) };
-    pool(view, seat, &volume.pool, 0).map_err(refused)
+    check_pool(view, candidate, &volume.pool, 0).map_err(refused)
 }
 
-fn cpu(member: &Member, request: &Request) -> Result<(), Reason> {
+fn check_cpu(member: &Member, request: &Request) -> Result<(), Reason> {
     let has = member.announced.cpus;
     match &request.cpu {
         None => Ok(()),
@@ -294,23 +294,27 @@ fn cpu(member: &Member, request: &Request) -> Result<(), Reason> {
     }
 }
 
-/// Huge pages cannot be overcommitted. A member that does not announce them says at the start whether it has enough.
-fn huge_pages(seat: &Seat<'_>, request: &Request) -> Result<(), Reason> {
-    let Some(offer) = seat.member.announced.offer.filter(|_| request.huge_pages) else { return Ok(()) };
+/// Huge pages cannot be overcommitted. A member that does not announce its huge pages checks them when the guest
+/// starts.
+fn check_huge_pages(candidate: &Candidate<'_>, request: &Request) -> Result<(), Reason> {
+    if !request.huge_pages {
+        return Ok(());
+    }
+    let Some(offer) = candidate.member.announced.offer else { return Ok(()) };
     let total = offer.huge_pages;
-    let needed = seat.memory_of(request.memory);
-    let free = total.saturating_sub(seat.huge_pages);
+    let needed = candidate.memory_of(request.memory);
+    let free = total.saturating_sub(candidate.huge_pages);
     if needed > free { Err(Reason::HugePages { free, total, needed }) } else { Ok(()) }
 }
 
-fn memory(seat: &Seat<'_>, request: &Request) -> Result<(), Reason> {
-    let needed = seat.memory_of(request.memory);
-    let total = seat.overcommitted(seat.member.announced.memory);
-    let promised = total.saturating_sub(seat.memory);
-    // What instances have not used yet is promised, and still available.
-    let available = |load: &Load| seat.overcommitted(load.memory_available).saturating_sub(seat.fresh_memory);
+fn check_memory(candidate: &Candidate<'_>, request: &Request) -> Result<(), Reason> {
+    let needed = candidate.memory_of(request.memory);
+    let total = candidate.overcommitted(candidate.member.announced.memory);
+    let uncommitted = total.saturating_sub(candidate.memory);
+    // The measured load includes memory that is committed but not used yet, so the lower of both figures counts.
+    let available = |load: &Load| candidate.overcommitted(load.memory_available).saturating_sub(candidate.batch_memory);
     // The kernel does not count huge pages as available.
-    let live = seat.load.as_ref().filter(|_| !request.huge_pages).map(available);
-    let free = live.map_or(promised, |live| live.min(promised));
+    let live = if request.huge_pages { None } else { candidate.load.as_ref().map(available) };
+    let free = live.map_or(uncommitted, |live| live.min(uncommitted));
     if needed > free { Err(Reason::Memory { free, total, needed }) } else { Ok(()) }
 }

@@ -45,7 +45,7 @@ fn roots(devices: &Devices) -> impl Iterator<Item = (&str, Root)> {
 /// One instance and its profiles, highest precedence first.
 pub(crate) struct Layers<'a> {
     instance: &'a Instance,
-    /// Its own root disks.
+    /// The root disks among the instance's own devices.
     own: Vec<(&'a str, Root)>,
     profiles: Vec<&'a Layer<'a>>,
 }

@@ -1,5 +1,5 @@
-//! What the instances of each member were promised. The sums follow the state: only instances that changed are counted
-//! again.
+//! The sums of the resources that are committed to the instances of each member. They are updated incrementally: only
+//! instances that have changed are counted again.
 
 use std::collections::BTreeMap;
 
@@ -9,23 +9,26 @@ use basalt_model::keys::instance::LIMITS_MEMORY_HUGEPAGES;
 use basalt_model::{ClusterState, NodeId, PoolName, ProjectName};
 
 use crate::layers::Profiles;
-use crate::request::{memory, stem, wants, with_retained};
+use crate::request::{is_enabled_for_vm, memory, stem, with_retained};
 
-/// Sums that are kept from one call to the next. Any state may follow any other: they only save time.
+/// A cache of the sums between calls. It only saves time, and is correct for any sequence of states.
 #[derive(Debug, Default)]
 pub struct Ledger {
-    /// The state that the sums are of.
+    /// The state for which `sums` were computed.
     seen: ClusterState,
     sums: Sums,
 }
 
 impl Ledger {
     /// Returns the sums of `view`.
-    pub(crate) fn follow(&mut self, view: &ClusterState) -> &Sums {
+    pub(crate) fn update(&mut self, view: &ClusterState) -> &Sums {
         let seen = std::mem::replace(&mut self.seen, view.clone());
-        let Some(changed) = view.instances.changed_since(&seen.instances).filter(|_| counts_alike(&seen, view)) else {
-            self.sums = Sums::of(view, |_, _| true);
-            return &self.sums;
+        let changed = match view.instances.changed_since(&seen.instances) {
+            Some(changed) if have_same_inputs(&seen, view) => changed,
+            Some(_) | None => {
+                self.sums = Sums::of(view, |_, _| true);
+                return &self.sums;
+            }
         };
         let profiles = Profiles::of(view);
         for (state, sign) in [(&seen, -1), (view, 1)] {
@@ -37,8 +40,9 @@ impl Ledger {
     }
 }
 
-/// Whether the same instance is promised the same in both states.
-fn counts_alike(one: &ClusterState, other: &ClusterState) -> bool {
+/// Whether an unchanged instance needs the same resources in both states, so that the sums can be updated
+/// incrementally.
+fn have_same_inputs(one: &ClusterState, other: &ClusterState) -> bool {
     fn sizes(state: &ClusterState) -> impl Iterator<Item = (NodeId, u64)> {
         state.members.values().map(|member| (member.id, member.announced.memory))
     }
@@ -47,11 +51,11 @@ fn counts_alike(one: &ClusterState, other: &ClusterState) -> bool {
 
 /// Sums by member.
 #[derive(Debug, Default)]
-pub(crate) struct Sums(BTreeMap<NodeId, Promised>);
+pub(crate) struct Sums(BTreeMap<NodeId, Committed>);
 
-/// Sums of one member, so wide that none is ever cut off: what was added can be taken away again.
+/// The sums of one member. They are `i128`, so that they never saturate, and every addition can be undone.
 #[derive(Debug, Default)]
-pub(crate) struct Promised {
+pub(crate) struct Committed {
     pub(crate) instances: i128,
     pub(crate) memory: i128,
     pub(crate) huge_pages: i128,
@@ -61,14 +65,14 @@ pub(crate) struct Promised {
     families: BTreeMap<ProjectName, BTreeMap<String, i128>>,
 }
 
-impl Promised {
+impl Committed {
     pub(crate) fn family(&self, project: &ProjectName, stem: &str) -> i128 {
         self.families.get(project).and_then(|stems| stems.get(stem)).copied().unwrap_or(0)
     }
 }
 
 impl Sums {
-    /// Counts all instances, but of their families only those that are `wanted`.
+    /// Sums up all instances. Families are only counted if they are `wanted`.
     pub(crate) fn of(view: &ClusterState, wanted: impl Fn(&ProjectName, &str) -> bool) -> Self {
         let mut sums = Sums::default();
         let profiles = Profiles::of(view);
@@ -78,45 +82,52 @@ impl Sums {
         sums
     }
 
-    pub(crate) fn on(&self, node: NodeId) -> Option<&Promised> {
+    pub(crate) fn on(&self, node: NodeId) -> Option<&Committed> {
         self.0.get(&node)
     }
 
-    /// Adds an instance, or with a `sign` of -1 takes it away.
-    fn count(&mut self, view: &ClusterState, profiles: &Profiles<'_>, instance: &Instance, sign: i128, kin: bool) {
+    /// Adds an instance to the sums, or subtracts it if `sign` is -1.
+    fn count(
+        &mut self,
+        view: &ClusterState,
+        profiles: &Profiles<'_>,
+        instance: &Instance,
+        sign: i128,
+        count_family: bool,
+    ) {
         let layers = profiles.layers(instance);
         // A moving instance uses capacity at both ends until the move is complete.
         let to = instance.placement.moving().and_then(|m| m.to);
         let owner = instance.placement.owner().map(|(node, _)| node);
         for node in owner.into_iter().chain(to.filter(|to| owner != Some(*to))) {
             let Some(member) = view.members.get(&node) else { continue };
-            let promised = self.0.entry(node).or_default();
+            let committed = self.0.entry(node).or_default();
             // An instance that is being deleted frees its memory immediately, but its disk only once it is gone.
             if let Some(Root { pool, size: Some(size) }) = layers.root() {
-                add(&mut promised.disk, pool, sign * i128::from(*size));
+                add(&mut committed.disk, pool, sign * i128::from(*size));
             }
             if instance.run.intent == Intent::Deleted {
                 continue;
             }
-            promised.instances += sign;
+            committed.instances += sign;
             match with_retained(memory(instance.spec.kind, &layers), instance) {
                 Some(wanted) => {
                     let bytes = sign * i128::from(wanted.on_host(member.announced.memory));
-                    promised.memory += bytes;
-                    if wants(instance.spec.kind, &layers, &LIMITS_MEMORY_HUGEPAGES) {
-                        promised.huge_pages += bytes;
+                    committed.memory += bytes;
+                    if is_enabled_for_vm(instance.spec.kind, &layers, &LIMITS_MEMORY_HUGEPAGES) {
+                        committed.huge_pages += bytes;
                     }
                 }
-                None => promised.unlimited += sign,
+                None => committed.unlimited += sign,
             }
-            if kin {
-                add(promised.families.entry(instance.project.clone()).or_default(), stem(&instance.name), sign);
+            if count_family {
+                add(committed.families.entry(instance.project.clone()).or_default(), stem(&instance.name), sign);
             }
         }
     }
 }
 
-/// Changes a sum. One of zero is not kept.
+/// Adds `change` to the sum for `key`, and removes a sum that becomes zero.
 fn add<K: Ord + ToOwned<Owned: Ord> + ?Sized>(sums: &mut BTreeMap<K::Owned, i128>, key: &K, change: i128) {
     match sums.get_mut(key) {
         Some(sum) if *sum + change == 0 => drop(sums.remove(key)),

@@ -3,8 +3,8 @@
 //!
 //! ```text
 //!   instance --request--> Request --+
-//!   view  ----capacity--> Board ----+--> filter: members that can take it, or why not, one by one
-//!   liveness -----------> Board ----+        |
+//!   view -----> ClusterCapacity ----+--> filter: members that can take it, or why not, one by one
+//!   liveness -> ClusterCapacity ----+        |
 //!                                          score: the best of them       -> place
 //!                                            |
 //!                                          explain: the refusal in words
@@ -46,7 +46,7 @@ pub use explain::{explain, without_load};
 pub use filter::Reason;
 pub use ledger::Ledger;
 pub use place::{
-    Choice, Decision, Unplaceable, choice, first_choice, fits, migration_id, next_owner, next_placements,
+    Choice, Decision, Unplaceable, choice, first_choice, fits, move_request, next_owner, next_placements,
     next_placements_with, only_member, place,
 };
 pub use rebalance::{Step, Usage, rebalance};

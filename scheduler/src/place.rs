@@ -5,7 +5,7 @@ use basalt_model::port::Liveness;
 use basalt_model::target::Target;
 use basalt_model::{ClusterState, InstanceId, InstanceName, MemberName, NodeId};
 
-use crate::capacity::Board;
+use crate::capacity::ClusterCapacity;
 use crate::explain::{explain, listed};
 use crate::filter::{self, Reason};
 use crate::layers::Profiles;
@@ -14,7 +14,7 @@ use crate::request::Request;
 use crate::score::Score;
 
 /// Number of refusing members that an explanation names. It is stored with each instance.
-const LISTED: usize = 5;
+const MAX_LISTED_MEMBERS: usize = 5;
 
 /// No member can take the instance. Lists every member with its reason, in order of id.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -57,27 +57,24 @@ pub enum Decision {
 /// # Errors
 /// Every member, with the reason why it cannot take the request.
 pub fn place(view: &ClusterState, liveness: &dyn Liveness, request: &Request) -> Result<NodeId, Unplaceable> {
-    let board = Board::new(view, liveness, std::slice::from_ref(request));
-    choose(&board, request).map(|at| board.seats[at].member.id)
+    let capacity = ClusterCapacity::new(view, liveness, std::slice::from_ref(request));
+    choose(&capacity, request).map(|at| capacity.candidates[at].member.id)
 }
 
 /// Checks whether a member can take `request`.
-///
-/// # Errors
-/// The reason why it cannot.
 pub fn fits(view: &ClusterState, liveness: &dyn Liveness, request: &Request, node: NodeId) -> Result<(), Reason> {
-    let board = Board::new(view, liveness, std::slice::from_ref(request));
-    match board.seats.iter().find(|seat| seat.member.id == node) {
-        Some(seat) => filter::check(view, seat, request),
+    let capacity = ClusterCapacity::new(view, liveness, std::slice::from_ref(request));
+    match capacity.candidates.iter().find(|candidate| candidate.member.id == node) {
+        Some(candidate) => filter::check(view, candidate, request),
         None => Err(Reason::Offline),
     }
 }
 
 /// Like [`place`], and says why it is that member.
 pub fn choice(view: &ClusterState, liveness: &dyn Liveness, request: &Request) -> Result<Choice, Unplaceable> {
-    let board = Board::new(view, liveness, std::slice::from_ref(request));
-    let ranking = Ranking::of(&board, request)?;
-    Ok(Choice { node: board.seats[ranking.best].member.id, why: ranking.why(request) })
+    let capacity = ClusterCapacity::new(view, liveness, std::slice::from_ref(request));
+    let ranking = Ranking::of(&capacity, request)?;
+    Ok(Choice { node: capacity.candidates[ranking.best].member.id, why: ranking.why(request) })
 }
 
 /// Like [`choice`], for an instance without an owner.
@@ -85,7 +82,7 @@ pub fn first_choice(view: &ClusterState, liveness: &dyn Liveness, instance: &Ins
     choice(view, liveness, &Request { near: near(view, instance), ..Request::of(view, instance) })
 }
 
-/// The best seat for a request, and what explains that choice.
+/// The best candidate for a request, and the data that explains the choice.
 struct Ranking {
     best: usize,
     score: Score,
@@ -96,17 +93,17 @@ struct Ranking {
 }
 
 impl Ranking {
-    /// Checks each seat once: in a large cluster, that is most of the time of a placement.
-    fn of(board: &Board<'_>, request: &Request) -> Result<Self, Unplaceable> {
+    /// Checks each candidate only once: in a large cluster, the checks take most of the time of a placement.
+    fn of(capacity: &ClusterCapacity<'_>, request: &Request) -> Result<Self, Unplaceable> {
         let mut first = None::<(Score, usize)>;
         let mut next = None::<Score>;
         let mut refusals = Vec::new();
-        for (at, seat) in board.seats.iter().enumerate() {
-            if let Err(reason) = filter::check(board.view, seat, request) {
-                refusals.push((seat.member.name.clone(), reason));
+        for (at, candidate) in capacity.candidates.iter().enumerate() {
+            if let Err(reason) = filter::check(capacity.view, candidate, request) {
+                refusals.push((candidate.member.name.clone(), reason));
                 continue;
             }
-            let score = Score::of(board, seat, request);
+            let score = Score::of(capacity, candidate, request);
             if first.is_none_or(|(best, _)| score < best) {
                 next = first.replace((score, at)).map(|(former, _)| former);
             } else if next.is_none_or(|next| score < next) {
@@ -119,7 +116,7 @@ impl Ranking {
         }
     }
 
-    /// Says why the best seat was chosen.
+    /// Explains why the best candidate was chosen.
     fn why(self, request: &Request) -> String {
         let merit = match (&request.target, self.next) {
             (Target::Member(_), _) => "it is the target",
@@ -130,8 +127,12 @@ impl Ranking {
         others.retain(|(_, reason)| !matches!(reason, Reason::NotTarget | Reason::There));
         match others.len() {
             0 => merit.to_owned(),
-            1..=LISTED => format!("{merit} ({})", listed(&others)),
-            all => format!("{merit} ({}; {} more cannot take it)", listed(&others[..LISTED]), all - LISTED),
+            1..=MAX_LISTED_MEMBERS => format!("{merit} ({})", listed(&others)),
+            all => format!(
+                "{merit} ({}; {} more cannot take it)",
+                listed(&others[..MAX_LISTED_MEMBERS]),
+                all - MAX_LISTED_MEMBERS
+            ),
         }
     }
 }
@@ -165,11 +166,15 @@ pub fn next_placements_with(
     let profiles = Profiles::of(view);
     let request = |i: &&Instance| Request { near: near(view, i), ..Request::from_layers(view, i, &profiles.layers(i)) };
     let requests: Vec<Request> = waiting.iter().map(request).collect();
-    let mut board = Board::with(view, liveness, &requests, ledger.follow(view));
-    let decide = |(instance, request): (&&Instance, &Request)| match Ranking::of(&board, request) {
+    let mut capacity = ClusterCapacity::with(view, liveness, &requests, ledger.update(view));
+    let decide = |(instance, request): (&&Instance, &Request)| match Ranking::of(&capacity, request) {
         Ok(ranking) => {
-            board.book(ranking.best, request);
-            Decision::Place { id: instance.id, node: board.seats[ranking.best].member.id, why: ranking.why(request) }
+            capacity.allocate(ranking.best, request);
+            Decision::Place {
+                id: instance.id,
+                node: capacity.candidates[ranking.best].member.id,
+                why: ranking.why(request),
+            }
         }
         Err(unplaceable) => {
             Decision::Refuse { id: instance.id, passing: unplaceable.passing(), reason: unplaceable.to_string() }
@@ -185,11 +190,14 @@ pub fn only_member(view: &ClusterState, liveness: &dyn Liveness, instance: &Inst
     if request.memory.is_some() || request.disk.is_some() {
         return None;
     }
-    let board = Board::with(view, liveness, &[], &Sums::default());
-    let mut able = board.seats.iter().filter(|seat| filter::check(view, seat, &request).is_ok());
-    let seat = able.next().filter(|_| able.next().is_none())?;
-    // Without its load, it may be silent, or its pool full.
-    seat.load.as_ref().map(|_| seat.member.id)
+    let capacity = ClusterCapacity::with(view, liveness, &[], &Sums::default());
+    let mut eligible = capacity.candidates.iter().filter(|candidate| filter::check(view, candidate, &request).is_ok());
+    let candidate = eligible.next()?;
+    if eligible.next().is_some() {
+        return None;
+    }
+    // If the member's load is unknown, it may have missed heartbeats, or its pool may be full.
+    candidate.load.as_ref().map(|_| candidate.member.id)
 }
 
 /// Returns the preferred member for a copy: the owner of its source, where no data has to be transferred.
@@ -206,15 +214,15 @@ pub fn next_owner(
     liveness: &dyn Liveness,
     instance: &Instance,
 ) -> Option<Result<NodeId, Unplaceable>> {
-    let request = migration_id(view, instance)?;
+    let request = move_request(view, instance)?;
     Some(place(view, liveness, &request))
 }
 
 /// Returns the request for a moving instance that has no target yet: a member other than its current owner, unless the
 /// user names one. Returns `None` if there is nothing to choose.
-pub fn migration_id(view: &ClusterState, instance: &Instance) -> Option<Request> {
-    let on_its_way = instance.placement.moving().filter(|m| m.to.is_none())?;
-    let plan = &on_its_way.plan;
+pub fn move_request(view: &ClusterState, instance: &Instance) -> Option<Request> {
+    let migration = instance.placement.moving().filter(|m| m.to.is_none())?;
+    let plan = &migration.plan;
     let planned = Instance {
         project: plan.project.clone(),
         name: plan.name.clone(),
@@ -225,16 +233,16 @@ pub fn migration_id(view: &ClusterState, instance: &Instance) -> Option<Request>
     let named = matches!(plan.target, Target::Member(_));
     // Much less has to be sent to a member that keeps a copy.
     let near = view.standbys_of(instance.id).find(|node| view.online(*node));
-    let not = if named { None } else { Some(on_its_way.from) };
+    let not = if named { None } else { Some(migration.from) };
     let request =
         Request { near, not, ..Request::of(view, &planned) }.with_volumes(&view.volumes_moving_with(instance.id));
-    Some(match on_its_way.live {
+    Some(match migration.live {
         Some(live) => request.live(view, instance, live.may_restart),
         None => request,
     })
 }
 
-/// Returns the index of the best seat.
-pub(crate) fn choose(board: &Board<'_>, request: &Request) -> Result<usize, Unplaceable> {
-    Ranking::of(board, request).map(|ranking| ranking.best)
+/// Returns the index of the best candidate.
+pub(crate) fn choose(capacity: &ClusterCapacity<'_>, request: &Request) -> Result<usize, Unplaceable> {
+    Ranking::of(capacity, request).map(|ranking| ranking.best)
 }

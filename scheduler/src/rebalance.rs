@@ -15,18 +15,18 @@ use basalt_model::member::{Duty, Health};
 use basalt_model::port::Liveness;
 use basalt_model::{ClusterState, InstanceId, NodeId, keys};
 
-use crate::capacity::{Board, Seat};
-use crate::evacuate::runs_on;
+use crate::capacity::{Candidate, ClusterCapacity};
+use crate::evacuate::stays_running;
 use crate::filter;
 use crate::layers::Profiles;
 use crate::request::Request;
 
-/// Difference between two shares that needs no moves.
-const EVEN: f64 = 0.1;
-/// Part of the fullest member that a guest must free to be worth its move.
-const WORTH: f64 = 0.002;
-/// Most steps of one plan. The next one begins with the load that these have led to.
-const MOST: usize = 50;
+/// Members whose shares differ by at most this much count as balanced.
+const BALANCE_TOLERANCE: f64 = 0.1;
+/// Minimum reduction of the source member's share for which a guest is moved.
+const MIN_RELIEF: f64 = 0.002;
+/// Maximum number of steps in one plan. The next plan starts from the resulting load.
+const MAX_STEPS: usize = 50;
 
 /// What a running guest uses of its member.
 #[derive(Debug, Clone, Copy, PartialEq, Default)]
@@ -45,12 +45,15 @@ pub struct Step {
     pub to: NodeId,
 }
 
-/// Returns the moves that even out the use of the members, in order and as few as possible. Only guests that run on while
-/// they are moved take part, and of these only those whose `usage` is known.
+/// Returns the moves that balance the load of the members, in order and as few as possible. Only guests that can be
+/// migrated live, and whose `usage` is known, are moved.
 pub fn rebalance(view: &ClusterState, liveness: &dyn Liveness, usage: &BTreeMap<InstanceId, Usage>) -> Vec<Step> {
     let profiles = Profiles::of(view);
     let guest = |instance: &Instance| {
-        let usage = *usage.get(&instance.id).filter(|_| is_free(view, instance))?;
+        let usage = *usage.get(&instance.id)?;
+        if !is_movable(view, instance) {
+            return None;
+        }
         let (owner, _) = instance.placement.owner()?;
         let request = Request { not: Some(owner), ..Request::from_layers(view, instance, &profiles.layers(instance)) };
         let request = request.live(view, instance, false);
@@ -60,32 +63,33 @@ pub fn rebalance(view: &ClusterState, liveness: &dyn Liveness, usage: &BTreeMap<
     };
     let guests: Vec<Guest> = view.instances.values().filter_map(guest).collect();
     let requests: Vec<Request> = guests.iter().map(|guest| guest.request.clone()).collect();
-    let board = Board::new(view, liveness, &requests);
+    let capacity = ClusterCapacity::new(view, liveness, &requests);
     let mut busy: BTreeMap<NodeId, f64> = BTreeMap::new();
     for (id, usage) in usage {
         if let Some((owner, _)) = view.instances.get(id).and_then(|instance| instance.placement.owner()) {
             *busy.entry(owner).or_default() += usage.cpus;
         }
     }
-    let cpus = |seat: &Seat<'_>| busy.get(&seat.member.id).copied().unwrap_or_default();
-    let fills = board.seats.iter().map(|seat| Fill::of(seat, cpus(seat))).collect();
-    let mut plan = Plan { board, fills, guests };
-    std::iter::from_fn(|| plan.step()).take(MOST).collect()
+    let cpus = |candidate: &Candidate<'_>| busy.get(&candidate.member.id).copied().unwrap_or_default();
+    let utilisations =
+        capacity.candidates.iter().map(|candidate| Utilisation::of(candidate, cpus(candidate))).collect();
+    let mut plan = Plan { capacity, utilisations, guests };
+    std::iter::from_fn(|| plan.step()).take(MAX_STEPS).collect()
 }
 
-/// Whether the guest can run on while it is moved, nobody else moves it, and its user does not mind.
-fn is_free(view: &ClusterState, instance: &Instance) -> bool {
+/// Whether the guest can be migrated live, is not being moved or evacuated, and `cluster.evacuate` lets it move.
+fn is_movable(view: &ClusterState, instance: &Instance) -> bool {
     let key = keys::instance::CLUSTER_EVACUATE;
     let stays = || {
         let way = key.read(view.config_value(&instance.project, &instance.spec, key.name()));
         matches!(way, "stop" | "force-stop")
     };
     instance.can_move_live()
-        && runs_on(view, instance)
+        && stays_running(view, instance)
         && instance.placement.moving().is_none()
         && instance.pending.evacuation.is_none()
         && view.bound_device(&instance.project, &instance.spec).is_none()
-        && view.volume_that_stops(instance, &instance.project, &instance.spec).is_none()
+        && view.volume_live_migration_blocker(instance, &instance.project, &instance.spec).is_none()
         && !stays()
 }
 
@@ -98,43 +102,43 @@ struct Guest {
 
 /// How much of a member is used.
 #[derive(Clone, Copy)]
-struct Fill {
+struct Utilisation {
     used: Usage,
-    whole: Usage,
+    total: Usage,
 }
 
-impl Fill {
-    /// Returns `None` for a member that takes no part: it is not in service, or its load is not known. Its guests keep `busy`
-    /// CPUs busy.
-    fn of(seat: &Seat<'_>, busy: f64) -> Option<Self> {
-        let member = seat.member;
+impl Utilisation {
+    /// Returns `None` for a member that is offline or evacuated, or whose load is unknown. `busy` is the number of CPUs
+    /// that its guests use.
+    fn of(candidate: &Candidate<'_>, busy: f64) -> Option<Self> {
+        let member = candidate.member;
         let is_open = member.duty == Duty::Active && member.health == Health::Online;
-        let load = seat.load.as_ref().filter(|load| is_open && load.age <= filter::SILENCE)?;
-        let whole = Usage { memory: member.announced.memory.max(1), cpus: f64::from(member.announced.cpus.max(1)) };
+        let load = candidate.load.as_ref().filter(|load| is_open && load.age <= filter::MAX_LOAD_AGE)?;
+        let total = Usage { memory: member.announced.memory.max(1), cpus: f64::from(member.announced.cpus.max(1)) };
         let free = load.memory_available.saturating_add(load.memory_cached);
-        let used = Usage { memory: whole.memory.saturating_sub(free), cpus: load.load1.min(busy) };
-        Some(Fill { used, whole })
+        let used = Usage { memory: total.memory.saturating_sub(free), cpus: load.load1.min(busy) };
+        Some(Utilisation { used, total })
     }
 
     fn share(&self) -> f64 {
-        (self.used.memory as f64 / self.whole.memory as f64).max(self.used.cpus / self.whole.cpus)
+        (self.used.memory as f64 / self.total.memory as f64).max(self.used.cpus / self.total.cpus)
     }
 
     fn with(self, guest: Usage) -> Self {
         let memory = self.used.memory.saturating_add(guest.memory);
-        Fill { used: Usage { memory, cpus: self.used.cpus + guest.cpus }, ..self }
+        Utilisation { used: Usage { memory, cpus: self.used.cpus + guest.cpus }, ..self }
     }
 
     fn without(self, guest: Usage) -> Self {
         let memory = self.used.memory.saturating_sub(guest.memory);
-        Fill { used: Usage { memory, cpus: (self.used.cpus - guest.cpus).max(0.0) }, ..self }
+        Utilisation { used: Usage { memory, cpus: (self.used.cpus - guest.cpus).max(0.0) }, ..self }
     }
 }
 
 struct Plan<'a> {
-    board: Board<'a>,
-    /// In the order of the board's seats.
-    fills: Vec<Option<Fill>>,
+    capacity: ClusterCapacity<'a>,
+    /// The utilisation of each member, in the order of the candidates.
+    utilisations: Vec<Option<Utilisation>>,
     /// Guests that have not been moved.
     guests: Vec<Guest>,
 }
@@ -143,30 +147,37 @@ impl Plan<'_> {
     /// Takes the step that relieves one of the fullest members the most, and returns it; `None` if the members are even, or
     /// nothing can be moved.
     fn step(&mut self) -> Option<Step> {
-        let known = self.fills.iter().enumerate().filter_map(|(at, fill)| Some((at, (*fill)?)));
-        let mut seats: Vec<(usize, Fill)> = known.collect();
-        seats.sort_by(|(_, one), (_, other)| other.share().total_cmp(&one.share()));
-        let emptiest = seats.last()?.1.share();
-        let mut full = seats.iter().take_while(|(_, fill)| fill.share() - emptiest > EVEN);
-        let (from, guest, to) = full.find_map(|from| self.relief(*from, &seats))?;
+        let known = self.utilisations.iter().enumerate().filter_map(|(at, utilisation)| Some((at, (*utilisation)?)));
+        let mut candidates: Vec<(usize, Utilisation)> = known.collect();
+        candidates.sort_by(|(_, one), (_, other)| other.share().total_cmp(&one.share()));
+        let emptiest = candidates.last()?.1.share();
+        let mut full =
+            candidates.iter().take_while(|(_, utilisation)| utilisation.share() - emptiest > BALANCE_TOLERANCE);
+        let (from, guest, to) =
+            full.find_map(|&(from, utilisation)| self.best_move_from(from, utilisation, &candidates))?;
         let Guest { id, owner, usage, request } = self.guests.remove(guest);
-        self.fills[from] = self.fills[from].map(|fill| fill.without(usage));
-        self.fills[to] = self.fills[to].map(|fill| fill.with(usage));
-        self.board.leave(from, &request);
-        self.board.book(to, &request);
-        Some(Step { id, from: owner, to: self.board.seats[to].member.id })
+        self.utilisations[from] = self.utilisations[from].map(|utilisation| utilisation.without(usage));
+        self.utilisations[to] = self.utilisations[to].map(|utilisation| utilisation.with(usage));
+        self.capacity.leave(from, &request);
+        self.capacity.allocate(to, &request);
+        Some(Step { id, from: owner, to: self.capacity.candidates[to].member.id })
     }
 
-    /// Returns the best step away from a member: the indexes of its seat, of the guest and of the other seat.
-    fn relief(&self, (from, full): (usize, Fill), seats: &[(usize, Fill)]) -> Option<(usize, usize, usize)> {
-        let owner = self.board.seats[from].member.id;
+    /// Returns the best move away from a member, as the indexes of the source, the guest and the target.
+    fn best_move_from(
+        &self,
+        from: usize,
+        full: Utilisation,
+        candidates: &[(usize, Utilisation)],
+    ) -> Option<(usize, usize, usize)> {
+        let owner = self.capacity.candidates[from].member.id;
         let mut best: Option<(f64, usize, usize)> = None;
         for (guest, Guest { usage, request, .. }) in self.guests.iter().enumerate().filter(|(_, g)| g.owner == owner) {
             let left = full.without(*usage).share();
-            for (to, fill) in seats {
-                let after = left.max(fill.with(*usage).share());
-                let evens = left > fill.share() && after < full.share() - WORTH;
-                if evens && best.is_none_or(|(least, ..)| after < least) && self.may_go(request, from, *to) {
+            for (to, utilisation) in candidates {
+                let after = left.max(utilisation.with(*usage).share());
+                let evens = left > utilisation.share() && after < full.share() - MIN_RELIEF;
+                if evens && best.is_none_or(|(least, ..)| after < least) && self.can_move(request, from, *to) {
                     best = Some((after, guest, *to));
                 }
             }
@@ -174,13 +185,13 @@ impl Plan<'_> {
         best.map(|(_, guest, to)| (from, guest, to))
     }
 
-    /// Whether an instance can go from one seat to another, and is there no closer to others of its family.
-    fn may_go(&self, request: &Request, from: usize, to: usize) -> bool {
-        let old = self.board.seats[from].domain;
-        let new = self.board.seats[to].domain;
-        let siblings = |domain: usize| self.board.domains[domain].siblings(request);
+    /// Whether the member at index `to` can take an instance, without bringing it closer to others of its family.
+    fn can_move(&self, request: &Request, from: usize, to: usize) -> bool {
+        let old = self.capacity.candidates[from].domain;
+        let new = self.capacity.candidates[to].domain;
+        let siblings = |domain: usize| self.capacity.domains[domain].siblings(request);
         // The old domain counts the instance itself.
         let is_apart = old == new || siblings(new) < siblings(old);
-        is_apart && filter::check(self.board.view, &self.board.seats[to], request).is_ok()
+        is_apart && filter::check(self.capacity.view, &self.capacity.candidates[to], request).is_ok()
     }
 }

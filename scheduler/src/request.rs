@@ -33,11 +33,11 @@ pub struct Request {
     pub networks: BTreeSet<NetworkKey>,
     /// Storage volumes, each in its pool.
     pub volumes: BTreeSet<(PoolName, VolumeName)>,
-    /// Those of them that it takes to another member.
+    /// The storage volumes that move with the instance.
     pub carried: BTreeSet<VolumeId>,
     /// `limits.memory`.
     pub memory: Option<Memory>,
-    /// Whether that is in huge pages.
+    /// Whether the memory is in huge pages.
     pub huge_pages: bool,
     /// Whether a virtual machine needs nested virtualisation.
     pub nested: bool,
@@ -51,9 +51,10 @@ pub struct Request {
     pub emulated: Option<bool>,
     /// The CPU of a running VM. Also only set for live migration.
     pub cpu_model: Option<CpuModel>,
-    /// Whether those two are only preferences, because the VM is restarted on a target that does not match them.
+    /// Whether `emulated` and `cpu_model` are only preferences, because the VM is restarted on a target that does not
+    /// match.
     pub may_restart: bool,
-    /// The member that has the instance now. Volumes elsewhere are others, even if their names are the same.
+    /// The current owner of the instance. If it has a volume of a requested name, those of other members are ignored.
     pub owner: Option<NodeId>,
     /// The member that is preferred over all others that fit.
     pub near: Option<NodeId>,
@@ -82,12 +83,12 @@ impl Request {
             groups: view.projects.get(&instance.project).and_then(restriction::groups),
             pool,
             disk,
-            networks: networks.map(|name| view.meant(&instance.project, name)).collect(),
+            networks: networks.map(|name| view.resolve_network_name(&instance.project, name)).collect(),
             volumes: volumes.map(|disk| (disk.pool.clone(), disk.volume.clone())).collect(),
             carried: BTreeSet::new(),
             memory: memory(instance.spec.kind, layers),
-            huge_pages: wants(instance.spec.kind, layers, &instance::LIMITS_MEMORY_HUGEPAGES),
-            nested: wants(instance.spec.kind, layers, &instance::HARDWARE_NESTED),
+            huge_pages: is_enabled_for_vm(instance.spec.kind, layers, &instance::LIMITS_MEMORY_HUGEPAGES),
+            nested: is_enabled_for_vm(instance.spec.kind, layers, &instance::HARDWARE_NESTED),
             micro: instance.spec.kind == Kind::VirtualMachine && engine == Engine::Vmm.as_str(),
             cpu: instance::LIMITS_CPU.read(layers.value(instance::LIMITS_CPU.name())),
             machine_type: machine_type(&instance.spec.config, layers.value(instance::HARDWARE_VERSION.name())),
@@ -141,7 +142,7 @@ pub(crate) fn with_retained(limit: Option<Memory>, instance: &Instance) -> Optio
 }
 
 /// Whether an instance is a virtual machine that has this key set. Containers ignore it in their profiles.
-pub(crate) fn wants(kind: Kind, layers: &Layers<'_>, key: &Key<bool>) -> bool {
+pub(crate) fn is_enabled_for_vm(kind: Kind, layers: &Layers<'_>, key: &Key<bool>) -> bool {
     kind == Kind::VirtualMachine && key.read(layers.value(key.name()))
 }
 

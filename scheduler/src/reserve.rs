@@ -1,7 +1,7 @@
 //! Checks whether enough memory is in reserve for failover: for each member, whether the others have capacity for its
 //! instances if it is lost.
 //!
-//! What instances are promised counts, and not what they use now: otherwise a warning would come and go with the load.
+//! Committed memory counts, not the current usage: otherwise a warning would come and go with the load.
 
 use std::collections::BTreeMap;
 
@@ -9,14 +9,14 @@ use basalt_model::instance::{Instance, Intent, Placement};
 use basalt_model::port::{Liveness, Load};
 use basalt_model::{ClusterState, InstanceId, NodeId};
 
-use crate::capacity::Board;
+use crate::capacity::ClusterCapacity;
 use crate::takeover::{requests, successor};
 use crate::{Reason, Request, filter};
 
-/// Keeps the load of members out of the answer.
-struct Promises;
+/// A [`Liveness`] that reports no load, so that only committed resources count.
+struct NoLoad;
 
-impl Liveness for Promises {
+impl Liveness for NoLoad {
     fn load(&self, _: NodeId) -> Option<Load> {
         None
     }
@@ -37,7 +37,7 @@ pub fn shortages(view: &ClusterState) -> BTreeMap<NodeId, Vec<InstanceId>> {
         return BTreeMap::new();
     }
     let (ids, requests) = requests(view, &covered);
-    let all = Board::new(view, &Promises, &requests);
+    let all = ClusterCapacity::new(view, &NoLoad, &requests);
     let mut owners: BTreeMap<NodeId, Vec<(InstanceId, Request)>> = BTreeMap::new();
     for (id, request) in ids.into_iter().zip(requests) {
         if let Some(owner) = request.owner {
@@ -45,23 +45,27 @@ pub fn shortages(view: &ClusterState) -> BTreeMap<NodeId, Vec<InstanceId>> {
         }
     }
     let short = owners.into_iter().map(|(owner, lost)| {
-        let mut board = all.clone();
-        let stays = |(id, request): (InstanceId, Request)| stays_down(&mut board, id, &request).then_some(id);
+        let mut capacity = all.clone();
+        let stays = |(id, request): (InstanceId, Request)| stays_down(&mut capacity, id, &request).then_some(id);
         (owner, lost.into_iter().filter_map(stays).collect::<Vec<_>>())
     });
     short.filter(|(_, instances)| !instances.is_empty()).collect()
 }
 
-/// Has a member take over, and returns whether none has the memory.
-fn stays_down(board: &mut Board<'_>, id: InstanceId, request: &Request) -> bool {
-    let successors = board.view.instances.get(&id).map(|instance| board.view.successors_of(instance));
+/// Simulates the failover of an instance. Returns whether it fails because a possible successor lacks the memory.
+fn stays_down(capacity: &mut ClusterCapacity<'_>, id: InstanceId, request: &Request) -> bool {
+    let successors = capacity.view.instances.get(&id).map(|instance| capacity.view.successors_of(instance));
     let kept: Vec<(NodeId, u64)> = successors.into_iter().flatten().map(|keeper| (keeper, 0)).collect();
-    if successor(board, request, &kept).is_ok() {
+    if successor(capacity, request, &kept).is_ok() {
         return false;
     }
-    let mut keepers = board.seats.iter().filter(|seat| kept.iter().any(|(keeper, _)| *keeper == seat.member.id));
-    keepers.any(|seat| {
-        matches!(filter::check(board.view, seat, request), Err(Reason::Memory { .. } | Reason::HugePages { .. }))
+    let mut keepers =
+        capacity.candidates.iter().filter(|candidate| kept.iter().any(|(keeper, _)| *keeper == candidate.member.id));
+    keepers.any(|candidate| {
+        matches!(
+            filter::check(capacity.view, candidate, request),
+            Err(Reason::Memory { .. } | Reason::HugePages { .. })
+        )
     })
 }
 

@@ -3,11 +3,11 @@
 use basalt_model::NodeId;
 use basalt_model::instance::Kind;
 
-use crate::capacity::{Board, Seat};
+use crate::capacity::{Candidate, ClusterCapacity};
 use crate::{Request, filter};
 
 /// Bytes assumed for an instance without `limits.memory` when members are compared; never when they are filtered.
-const UNLIMITED: u64 = 256 << 20;
+const ASSUMED_MEMORY: u64 = 256 << 20;
 
 /// Rank of a member: the lowest is the best. Fields are compared in order.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -24,7 +24,7 @@ pub struct Score {
     /// CPU load in coarse steps. A heartbeat is too old and too noisy to show small differences, and a finer scale
     /// would send a whole burst of requests to one member.
     pub busy: u8,
-    /// Promised memory including this request, in millionths of what the member may promise.
+    /// Committed memory including this request, in millionths of what the member may commit.
     pub memory: u64,
     pub instances: u64,
     /// Breaks ties.
@@ -32,28 +32,29 @@ pub struct Score {
 }
 
 impl Score {
-    pub(crate) fn of(board: &Board<'_>, seat: &Seat<'_>, request: &Request) -> Score {
-        let domain = &board.domains[seat.domain];
-        let siblings = if board.domains.len() > 1 { domain.siblings(request) * 1000 / domain.open.max(1) } else { 0 };
-        let unlimited = seat.unlimited + u64::from(request.memory.is_none());
-        let promised = u128::from(seat.memory)
-            + u128::from(seat.memory_of(request.memory))
-            + u128::from(unlimited) * u128::from(UNLIMITED);
-        let memory = seat.overcommitted(seat.member.announced.memory);
-        let per_million = promised * 1_000_000 / u128::from(memory.max(1));
+    pub(crate) fn of(capacity: &ClusterCapacity<'_>, candidate: &Candidate<'_>, request: &Request) -> Score {
+        let domain = &capacity.domains[candidate.domain];
+        let siblings =
+            if capacity.domains.len() > 1 { domain.siblings(request) * 1000 / domain.open.max(1) } else { 0 };
+        let unlimited = candidate.unlimited + u64::from(request.memory.is_none());
+        let committed = u128::from(candidate.memory)
+            + u128::from(candidate.memory_of(request.memory))
+            + u128::from(unlimited) * u128::from(ASSUMED_MEMORY);
+        let memory = candidate.overcommitted(candidate.member.announced.memory);
+        let per_million = committed * 1_000_000 / u128::from(memory.max(1));
         Score {
-            restarts: filter::resumes(seat.member, request).is_err(),
-            far: request.near.is_some_and(|near| near != seat.member.id),
-            slow: request.kind == Kind::VirtualMachine && seat.member.announced.emulates,
+            restarts: filter::check_vm_can_resume(candidate.member, request).is_err(),
+            far: request.near.is_some_and(|near| near != candidate.member.id),
+            slow: request.kind == Kind::VirtualMachine && candidate.member.announced.emulates,
             siblings,
-            busy: busy(seat),
+            busy: busy(candidate),
             memory: u64::try_from(per_million).unwrap_or(u64::MAX),
-            instances: seat.instances,
-            node: seat.member.id,
+            instances: candidate.instances,
+            node: candidate.member.id,
         }
     }
 
-    /// Says in which way this score is better than `next`, the one after it.
+    /// Explains in which way this score is better than `next`, the second best.
     pub(crate) fn merit(&self, next: &Score) -> &'static str {
         if self.restarts != next.restarts {
             "the VM can keep running there"
@@ -75,9 +76,9 @@ impl Score {
     }
 }
 
-fn busy(seat: &Seat<'_>) -> u8 {
-    let Some(load) = &seat.load else { return 0 };
-    let each = load.load1 / f64::from(seat.member.announced.cpus.max(1));
+fn busy(candidate: &Candidate<'_>) -> u8 {
+    let Some(load) = &candidate.load else { return 0 };
+    let each = load.load1 / f64::from(candidate.member.announced.cpus.max(1));
     match each {
         each if each < 0.75 => 0,
         each if each < 1.5 => 1,

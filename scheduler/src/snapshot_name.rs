@@ -35,9 +35,6 @@ pub fn expiry(volume: Volume<'_>, at: Timestamp) -> Result<Timestamp, String> {
 }
 
 /// Returns the next name by `pattern` that is not in `taken`.
-///
-/// # Errors
-/// The pattern is not understood; the text says why.
 fn next(pattern: &str, at: Timestamp, taken: &[String]) -> Result<String, String> {
     let mut name = fill_dates(pattern, |layout| date(layout, at))?;
     if !name.contains("%d") {

@@ -17,8 +17,8 @@ use crate::{calendar, snapshot_name};
 pub const MINUTE: u64 = 60_000_000;
 
 /// Returns the snapshots to take in the minute that begins at `at`, each with its volume.
-pub fn due(view: &StateView, at: Timestamp, put_off: &BTreeSet<VolumeId>) -> Vec<(VolumeId, Command)> {
-    let is_due = |id: VolumeId, schedule: &Schedule| put_off.contains(&id) || schedule.names(calendar::minute(at));
+pub fn due(view: &StateView, at: Timestamp, postponed: &BTreeSet<VolumeId>) -> Vec<(VolumeId, Command)> {
+    let is_due = |id: VolumeId, schedule: &Schedule| postponed.contains(&id) || schedule.names(calendar::minute(at));
     let due = view.ready_volumes().filter(|volume| {
         schedule(*volume).is_some_and(|schedule| is_due(volume.id, &schedule))
             && is_active(*volume)
@@ -34,7 +34,8 @@ pub fn is_active(volume: Volume<'_>) -> bool {
 
 /// Returns the schedule of a volume, if its project allows snapshots.
 fn schedule(volume: Volume<'_>) -> Option<Schedule> {
-    instance::SNAPSHOTS_SCHEDULE.of(&volume.config()).filter(|_| are_allowed(volume.state, volume.project()))
+    let schedule = instance::SNAPSHOTS_SCHEDULE.of(&volume.config())?;
+    are_allowed(volume.state, volume.project()).then_some(schedule)
 }
 
 /// Whether a project allows scheduled snapshots. A restricted one does not by default: its users can set the schedule, and

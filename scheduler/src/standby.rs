@@ -1,8 +1,8 @@
 //! Chooses the members that keep standby copies: as many as `replication.targets` says, in other failure domains than the
 //! instance if there are any.
 //!
-//! A copy stays where it is for as long as it can, because another one begins with all data. One on a member that is
-//! offline is replaced after a while, if there is a place for another one.
+//! A copy stays on its member as long as possible, because a new one needs a full transfer. A copy on an offline member
+//! is replaced after a while, if another member can take it.
 //!
 //! Instances that share storage volumes get the same members, because only one that has all of them can take over.
 //!
@@ -17,13 +17,13 @@ use basalt_model::member::Health;
 use basalt_model::port::Liveness;
 use basalt_model::{ClusterState, InstanceId, NodeId, Timestamp};
 
-use crate::capacity::{Board, Seat};
-use crate::evacuate::away;
+use crate::capacity::{Candidate, ClusterCapacity};
+use crate::evacuate::target_elsewhere;
 use crate::layers::Profiles;
 use crate::{Request, Unplaceable, filter};
 
 /// Seconds that a member may be offline before its copies are made elsewhere.
-const TIMEOUT: u64 = 600;
+const OFFLINE_TIMEOUT_SECONDS: u64 = 600;
 
 /// The members assigned to keep copies of an instance.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -45,8 +45,8 @@ pub fn standbys(view: &ClusterState, liveness: &dyn Liveness, now: Timestamp) ->
         let targets = REPLICATION_TARGETS.read(profiles.layers(instance).value(REPLICATION_TARGETS.name()));
         // A copy would be in the same storage as the original.
         let targets = if targets > 0 && view.is_shared_volume(instance.id) { 0 } else { targets };
-        let concerns = targets > 0 || view.standbys.contains_key(&instance.id);
-        (concerns && instance.made() && instance.run.intent != Intent::Deleted).then_some((node, targets))
+        let is_affected = targets > 0 || view.standbys.contains_key(&instance.id);
+        (is_affected && instance.has_root_volume() && instance.run.intent != Intent::Deleted).then_some((node, targets))
     };
     let mut all: Vec<_> = view.instances.values().filter_map(|i| Some((i, wanted(i)?))).collect();
     if all.is_empty() {
@@ -56,16 +56,16 @@ pub fn standbys(view: &ClusterState, liveness: &dyn Liveness, now: Timestamp) ->
     for node in view.standbys.values().flatten() {
         *copies.entry(*node).or_default() += 1;
     }
-    let mut planner = Planner { board: Board::new(view, liveness, &[]), copies, now };
-    // An instance that joins a group follows those that have copies.
+    let mut planner = Planner { capacity: ClusterCapacity::new(view, liveness, &[]), copies, now };
+    // Instances with copies come first, so that one that joins a group gets the same members.
     all.sort_by_key(|(instance, _)| !view.standbys.contains_key(&instance.id));
     let mut groups: BTreeMap<InstanceId, Vec<NodeId>> = BTreeMap::new();
     let plans = all.into_iter().map(|(instance, (owner, targets))| {
         let group = view.group_of(instance);
         let mut request = Request {
-            target: away(&instance.target),
+            target: target_elsewhere(&instance.target),
             not: Some(owner),
-            // It does not run there.
+            // A standby copy needs no memory.
             memory: None,
             ..Request::from_layers(view, instance, &profiles.layers(instance))
         };
@@ -84,7 +84,7 @@ pub fn standbys(view: &ClusterState, liveness: &dyn Liveness, now: Timestamp) ->
 }
 
 struct Planner<'a> {
-    board: Board<'a>,
+    capacity: ClusterCapacity<'a>,
     /// Number of copies on each member.
     copies: BTreeMap<NodeId, u64>,
     now: Timestamp,
@@ -100,15 +100,17 @@ impl Planner<'_> {
         request: &Request,
         shared: &[NodeId],
     ) -> Standbys {
-        let (mut there, lost): (Vec<_>, Vec<_>) =
-            self.board.view.standbys_of(id).partition(|node| self.is_there(*node));
-        for seat in self.board.seats.iter().filter(|seat| shared.contains(&seat.member.id)) {
-            if !there.contains(&seat.member.id) && filter::check(self.board.view, seat, request).is_ok() {
-                there.push(seat.member.id);
+        let (mut available, lost): (Vec<_>, Vec<_>) =
+            self.capacity.view.standbys_of(id).partition(|node| self.is_available(*node));
+        for candidate in self.capacity.candidates.iter().filter(|candidate| shared.contains(&candidate.member.id)) {
+            if !available.contains(&candidate.member.id)
+                && filter::check(self.capacity.view, candidate, request).is_ok()
+            {
+                available.push(candidate.member.id);
             }
         }
-        there.sort_by_key(|node| (!shared.contains(node), self.domain(*node) == self.domain(owner), *node));
-        let mut nodes: BTreeSet<NodeId> = there.into_iter().take(targets).collect();
+        available.sort_by_key(|node| (!shared.contains(node), self.domain(*node) == self.domain(owner), *node));
+        let mut nodes: BTreeSet<NodeId> = available.into_iter().take(targets).collect();
         while nodes.len() < targets {
             let Some(node) = self.best(owner, &nodes, request) else { break };
             *self.copies.entry(node).or_default() += 1;
@@ -120,35 +122,35 @@ impl Planner<'_> {
         Standbys { id, nodes, refused }
     }
 
-    fn is_there(&self, node: NodeId) -> bool {
-        self.board.view.members.get(&node).is_some_and(|member| match member.health {
+    fn is_available(&self, node: NodeId) -> bool {
+        self.capacity.view.members.get(&node).is_some_and(|member| match member.health {
             Health::Online => true,
-            Health::Offline { since } => self.now < since.plus_secs(TIMEOUT),
+            Health::Offline { since } => self.now < since.plus_secs(OFFLINE_TIMEOUT_SECONDS),
         })
     }
 
     fn domain(&self, node: NodeId) -> Option<usize> {
-        self.board.seats.iter().find(|seat| seat.member.id == node).map(|seat| seat.domain)
+        self.capacity.candidates.iter().find(|candidate| candidate.member.id == node).map(|candidate| candidate.domain)
     }
 
     /// Returns the best member for another copy: in a failure domain of its own, and with few other copies.
     fn best(&self, owner: NodeId, nodes: &BTreeSet<NodeId>, request: &Request) -> Option<NodeId> {
         let used: BTreeSet<_> = nodes.iter().chain([&owner]).filter_map(|node| self.domain(*node)).collect();
-        let fits = |seat: &&Seat<'_>| {
-            !nodes.contains(&seat.member.id) && filter::check(self.board.view, seat, request).is_ok()
+        let fits = |candidate: &&Candidate<'_>| {
+            !nodes.contains(&candidate.member.id) && filter::check(self.capacity.view, candidate, request).is_ok()
         };
-        let rank = |seat: &&Seat<'_>| {
-            let node = seat.member.id;
-            (used.contains(&seat.domain), self.copies.get(&node).copied().unwrap_or(0), node)
+        let rank = |candidate: &&Candidate<'_>| {
+            let node = candidate.member.id;
+            (used.contains(&candidate.domain), self.copies.get(&node).copied().unwrap_or(0), node)
         };
-        self.board.seats.iter().filter(fits).min_by_key(rank).map(|seat| seat.member.id)
+        self.capacity.candidates.iter().filter(fits).min_by_key(rank).map(|candidate| candidate.member.id)
     }
 
     fn refusal(&self, nodes: &BTreeSet<NodeId>, request: &Request) -> String {
-        let others = self.board.seats.iter().filter(|seat| !nodes.contains(&seat.member.id));
-        let reasons = others.filter_map(|seat| {
-            let reason = filter::check(self.board.view, seat, request).err()?;
-            Some((seat.member.name.clone(), reason))
+        let others = self.capacity.candidates.iter().filter(|candidate| !nodes.contains(&candidate.member.id));
+        let reasons = others.filter_map(|candidate| {
+            let reason = filter::check(self.capacity.view, candidate, request).err()?;
+            Some((candidate.member.name.clone(), reason))
         });
         Unplaceable { name: request.name.clone(), reasons: reasons.collect() }.to_string()
     }
@@ -237,17 +239,17 @@ mod tests {
     #[test]
     fn the_copy_on_a_lost_member_is_replaced_if_possible() {
         let state = lose(cluster(&["a", "b", "c"], "1", &[2]), 2);
-        assert_eq!(planned(&state, TIMEOUT - 1), None, "it may come back");
-        assert_eq!(planned(&state, TIMEOUT), Some((vec![3], false)));
+        assert_eq!(planned(&state, OFFLINE_TIMEOUT_SECONDS - 1), None, "it may come back");
+        assert_eq!(planned(&state, OFFLINE_TIMEOUT_SECONDS), Some((vec![3], false)));
         let state = lose(cluster(&["a", "b"], "1", &[2]), 2);
-        assert_eq!(planned(&state, TIMEOUT), Some((vec![2], true)), "it is better than none");
+        assert_eq!(planned(&state, OFFLINE_TIMEOUT_SECONDS), Some((vec![2], true)), "it is better than none");
     }
 
     #[test]
     fn the_copies_of_a_lost_instance_stay() {
         for targets in ["0", "1", "2"] {
             let state = lose(lose(cluster(&["a", "b", "c"], targets, &[2]), 1), 2);
-            assert_eq!(planned(&state, TIMEOUT), None, "{targets}");
+            assert_eq!(planned(&state, OFFLINE_TIMEOUT_SECONDS), None, "{targets}");
         }
     }
 }

@@ -10,16 +10,17 @@ use basalt_model::port::Liveness;
 use basalt_model::volume::InstanceGroup;
 use basalt_model::{ClusterState, InstanceId, NodeId};
 
-use crate::capacity::Board;
-use crate::evacuate::away;
+use crate::capacity::ClusterCapacity;
+use crate::evacuate::target_elsewhere;
 use crate::layers::Profiles;
 use crate::score::Score;
 use crate::{Request, filter, group};
 
-/// Copies whose ages differ by less than so many seconds are as good as each other.
-const SIMILAR: u64 = 30;
+/// Ages of copies are compared in steps of this many seconds.
+const AGE_STEP_SECONDS: u64 = 30;
 
-/// Returns the entries of `copies` for instances on shared storage, whose present data all other members have.
+/// Returns the `copies` argument of [`successors`] for instances on shared storage: every possible successor, with age
+/// 0.
 pub fn shared_copies(view: &ClusterState, lost: &[&Instance]) -> BTreeMap<InstanceId, Vec<(NodeId, u64)>> {
     let shared = lost.iter().filter(|lost| view.needs_no_copy(lost)).flat_map(|lost| view.group_of(lost).instances);
     let copies = |instance| view.successors_of(instance).into_iter().map(|node| (node, 0)).collect();
@@ -36,7 +37,7 @@ pub fn successors(
     copies: &BTreeMap<InstanceId, Vec<(NodeId, u64)>>,
 ) -> Vec<(InstanceId, Result<NodeId, String>)> {
     let (ids, requests) = requests(view, lost);
-    let mut board = Board::new(view, liveness, &requests);
+    let mut capacity = ClusterCapacity::new(view, liveness, &requests);
     let mut groups = BTreeMap::new();
     let choose = |(id, request): (InstanceId, Request)| {
         let group = view.instances.get(&id).map(|instance| view.group_of(instance));
@@ -44,37 +45,37 @@ pub fn successors(
             return (id, Err(why));
         }
         if let Some(group) = group.filter(InstanceGroup::is_shared) {
-            let chosen = groups.entry(group.first().id).or_insert_with(|| of_group(&mut board, &group, copies));
+            let chosen = groups.entry(group.first().id).or_insert_with(|| of_group(&mut capacity, &group, copies));
             return (id, chosen.clone());
         }
         let kept = copies.get(&id).map(Vec::as_slice).unwrap_or_default();
         let planned = view.instances.get(&id).and_then(|instance| view.planned_member(instance));
         if let Some(copy) = kept.iter().find(|(keeper, _)| Some(*keeper) == planned)
-            && let Ok(node) = successor(&mut board, &request, &[*copy])
+            && let Ok(node) = successor(&mut capacity, &request, &[*copy])
         {
             return (id, Ok(node));
         }
-        (id, successor(&mut board, &request, kept))
+        (id, successor(&mut capacity, &request, kept))
     };
     ids.into_iter().zip(requests).map(choose).collect()
 }
 
 /// Returns the member that takes over all instances of a group, the stopped ones included.
 fn of_group(
-    board: &mut Board<'_>,
+    capacity: &mut ClusterCapacity<'_>,
     group: &InstanceGroup<'_>,
     copies: &BTreeMap<InstanceId, Vec<(NodeId, u64)>>,
 ) -> Result<NodeId, String> {
     let age = |node: NodeId| {
         group.instances.iter().try_fold(0, |oldest: u64, instance| {
             let (_, age) = copies.get(&instance.id)?.iter().find(|(keeper, _)| *keeper == node)?;
-            Some(oldest.max(age / SIMILAR))
+            Some(oldest.max(age / AGE_STEP_SECONDS))
         })
     };
-    let (_, requests) = requests(board.view, &group.instances);
-    let planned = board.view.planned_member(group.first());
+    let (_, requests) = requests(capacity.view, &group.instances);
+    let planned = capacity.view.planned_member(group.first());
     let rank = |node: NodeId| age(node).map(|age| if Some(node) == planned { 0 } else { age + 1 });
-    group::book(board, &requests, rank).map_err(|reasons| match reasons.is_empty() {
+    group::allocate(capacity, &requests, rank).map_err(|reasons| match reasons.is_empty() {
         true => "no member that is online has copies of all instances that share its storage volumes".to_owned(),
         false => reasons.join("; "),
     })
@@ -87,9 +88,9 @@ pub(crate) fn requests(view: &ClusterState, lost: &[&Instance]) -> (Vec<Instance
         let layers = profiles.layers(instance);
         let priority = BOOT_AUTOSTART_PRIORITY.read(layers.value(BOOT_AUTOSTART_PRIORITY.name()));
         let request = Request {
-            target: away(&instance.target),
+            target: target_elsewhere(&instance.target),
             not: instance.placement.owner().map(|(owner, _)| owner),
-            // The copy is on its disk already.
+            // The standby copy already occupies its disk space.
             disk: None,
             ..Request::from_layers(view, instance, &layers)
         };
@@ -102,21 +103,27 @@ pub(crate) fn requests(view: &ClusterState, lost: &[&Instance]) -> (Vec<Instance
 }
 
 /// Returns the member that takes over, or why there is none. `kept` has the members with copies, and how old these are.
-pub(crate) fn successor(board: &mut Board<'_>, request: &Request, kept: &[(NodeId, u64)]) -> Result<NodeId, String> {
-    let age = |node: NodeId| kept.iter().find(|(keeper, _)| *keeper == node).map(|(_, age)| *age / SIMILAR);
-    let seats = (0..board.seats.len()).filter_map(|at| Some((at, age(board.seats[at].member.id)?)));
-    let fits = seats.filter(|(at, _)| filter::check(board.view, &board.seats[*at], request).is_ok());
-    let best = fits.min_by_key(|(at, age)| (*age, Score::of(board, &board.seats[*at], request)));
-    let Some((at, _)) = best else { return Err(refusal(board, request, kept)) };
-    board.book(at, request);
-    Ok(board.seats[at].member.id)
+pub(crate) fn successor(
+    capacity: &mut ClusterCapacity<'_>,
+    request: &Request,
+    kept: &[(NodeId, u64)],
+) -> Result<NodeId, String> {
+    let age = |node: NodeId| kept.iter().find(|(keeper, _)| *keeper == node).map(|(_, age)| *age / AGE_STEP_SECONDS);
+    let candidates =
+        (0..capacity.candidates.len()).filter_map(|at| Some((at, age(capacity.candidates[at].member.id)?)));
+    let fits = candidates.filter(|(at, _)| filter::check(capacity.view, &capacity.candidates[*at], request).is_ok());
+    let best = fits.min_by_key(|(at, age)| (*age, Score::of(capacity, &capacity.candidates[*at], request)));
+    let Some((at, _)) = best else { return Err(refusal(capacity, request, kept)) };
+    capacity.allocate(at, request);
+    Ok(capacity.candidates[at].member.id)
 }
 
-fn refusal(board: &Board<'_>, request: &Request, kept: &[(NodeId, u64)]) -> String {
-    let reasons = board.seats.iter().filter(|seat| kept.iter().any(|(keeper, _)| *keeper == seat.member.id));
-    let reasons = reasons.filter_map(|seat| {
-        let reason = filter::check(board.view, seat, request).err()?;
-        Some(format!("{}: {reason}", seat.member.name))
+fn refusal(capacity: &ClusterCapacity<'_>, request: &Request, kept: &[(NodeId, u64)]) -> String {
+    let reasons =
+        capacity.candidates.iter().filter(|candidate| kept.iter().any(|(keeper, _)| *keeper == candidate.member.id));
+    let reasons = reasons.filter_map(|candidate| {
+        let reason = filter::check(capacity.view, candidate, request).err()?;
+        Some(format!("{}: {reason}", candidate.member.name))
     });
     let reasons: Vec<String> = reasons.collect();
     if reasons.is_empty() { "no member that is online has a copy of it".to_owned() } else { reasons.join("; ") }

@@ -5,17 +5,16 @@
 //! a directory of the operator      used as it is                                  but each tree is a subvolume
 //! ```
 //!
-//! The pool is kept by the driver for plain directories ([`crate::dir`]), which makes every change visible at once. Only the
-//! steps that concern a whole tree are different: volumes, snapshots and images are [subvolumes], which are copied at once.
-//! Those that a guest makes in its volume are copied, sent and removed with it.
+//! The driver for plain directories ([`crate::dir`]) manages the pool, and makes every change atomically. Only
+//! operations on whole trees differ: volumes, snapshots and images are [subvolumes], which are copied atomically.
+//! Subvolumes that a guest creates in its volume are copied, sent and removed with the volume.
 //!
-//! A stream from another server is [applied](apply) here and not by `btrfs receive`, because nothing in it is trusted.
+//! A stream from another server is untrusted, so this crate [applies](apply) it instead of `btrfs receive`.
 //!
 //! Needs Linux 5.15 and `mkfs.btrfs`; `btrfs` for sending.
 
 pub mod apply;
 mod counted;
-pub mod kernel;
 pub(crate) mod open;
 mod receive;
 mod send;
@@ -23,6 +22,6 @@ mod source;
 pub mod stream;
 mod subvolumes;
 
-use kernel::call;
+use crate::btrfs_kernel::call;
 pub(crate) use open::{grow, open, probe, remove, take, update};
 pub(crate) use source::in_files;

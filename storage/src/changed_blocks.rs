@@ -26,7 +26,7 @@ pub(crate) struct Touched {
 }
 
 impl ChangedBlocks {
-    /// States are named by numbers that are equal only for disks with equal size and content.
+    /// A state is identified by three numbers, which must be equal only for disks of equal size and content.
     pub(crate) fn new(state: [u64; 3], since: Option<([u64; 3], Touched)>) -> Self {
         let name = |state: [u64; 3]| -> Name {
             let digest = Sha256::digest(state.map(u64::to_le_bytes).as_flattened());

@@ -71,8 +71,8 @@ impl Tree {
         Ok(Tree { root, forced: false })
     }
 
-    /// Makes removals clear the immutable and append-only flags that a privileged guest can set. This is not the default:
-    /// elsewhere, such as in a backup repository, the flags are an administrator's protection.
+    /// Makes removals clear the immutable and append-only flags that a privileged guest can set. This is not the
+    /// default: elsewhere, such as in a backup repository, the flags are an administrator's protection.
     pub fn forced(self) -> Self {
         Tree { forced: true, ..self }
     }

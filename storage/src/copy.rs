@@ -1,8 +1,9 @@
 //! Copies a whole tree, with shared blocks where the file system supports them (reflink), else in the kernel; holes
 //! stay.
 //!
-//! Owners, modes, times, hard links, attributes, flags and special files are preserved. Nobody else uses the target meanwhile.
-//! The source may belong to a running guest: files that vanish or shrink are copied as far as they are found.
+//! Owners, modes, times, hard links, attributes, flags and special files are preserved. Nobody else uses the target
+//! meanwhile. The source may belong to a running guest: files that vanish or shrink are copied as far as they are
+//! found.
 
 pub(crate) mod mirror;
 
@@ -19,9 +20,9 @@ use crate::confined::{Attributes, Node, NodeKind, Tree, Visit, flags};
 /// The attribute that a host with SELinux lets nobody remove.
 pub(crate) const SELINUX_LABEL: &str = "security.selinux";
 
-/// Copies a whole volume into an empty directory, with the owner and mode of the root directory, which depend on the id map of
-/// the tree. Entries of the root directory that `exclude` names are left out. `copied` is called with the size of each file.
-/// Blocks.
+/// Copies a whole volume into an empty directory, with the owner and mode of the root directory, which depend on the id
+/// map of the tree. Entries of the root directory that `exclude` names are left out. `copied` is called with the size
+/// of each file. Blocks.
 pub fn volume(source: &Path, target: &Path, exclude: &[&str], copied: &mut dyn FnMut(u64)) -> io::Result<()> {
     let source = Tree::open(source)?;
     let target = Tree::open(target)?;
@@ -60,7 +61,7 @@ impl Copy<'_> {
                 return Ok(());
             }
             match self.entry(path, node, visit) {
-                // It vanished after it was listed; the target directory is ours and still exists.
+                // The source entry was removed after it was listed. The target is private, so it cannot be the cause.
                 Err(error) if error.kind() == io::ErrorKind::NotFound && !source.exists(path)? => Ok(()),
                 Ok(()) if node.attributes().kind == NodeKind::File => {
                     copied(node.attributes().size);
@@ -203,8 +204,8 @@ fn copy_buffered(from: &File, to: &File, mut at: u64, end: u64) -> io::Result<()
     Ok(())
 }
 
-/// Copies the attributes of an entry. The owner first: changing it clears set-uid bits and capabilities. The flags last:
-/// they may forbid changes.
+/// Copies the attributes of an entry. The owner is set first, because changing it clears set-uid bits and capabilities.
+/// The flags are set last, because they may forbid changes.
 pub(crate) fn copy_attributes(from: &Node, to: &Node) -> io::Result<()> {
     let found = from.attributes();
     to.chown(found.uid, found.gid)?;

@@ -16,7 +16,7 @@
 //!
 //! The size of files is limited where the file system has quotas for [projects](project).
 //!
-//! Other drivers can keep their pools in the same way, on file systems that make, copy and remove whole [trees] at once.
+//! Other drivers can reuse this layout on file systems that create, copy and remove whole [trees] atomically.
 //!
 //! Snapshots and copies share blocks with the volume where the file system supports it (reflink), or its [layers]. To
 //! restore or replace a volume, the new directory is built in `tmp`, and the two are exchanged atomically.
@@ -51,27 +51,27 @@ use basalt_runtime::{CommandRunner, block_in_place, fs, spawn_blocking};
 use self::draft::RegularDrafts;
 use self::layers::ChainLocks;
 use self::temp::UnusedDirectories;
-use crate::memory::Memory;
+use crate::memory::LocationRecord;
 use crate::{Error, StorageHost};
 pub(crate) use limits::Limits;
 use stamp::PoolStamp;
 pub use store::make_empty;
 use trees::PlainDirectories;
-pub(crate) use trees::{Abilities, Trees};
+pub(crate) use trees::{Capabilities, Trees};
 
-/// Directories of a pool with their modes: closed to all but root, or passable for the id maps of guests (`instances`).
+/// Subdirectories of a pool and their modes. Only `instances` is searchable by others, for the mapped ids of guests.
 const DIRECTORIES: [(&str, u32); 4] = [("instances", 0o711), ("snapshots", 0o700), ("images", 0o700), ("tmp", 0o700)];
 
 /// The directory that holds a pool.
 #[derive(Debug, Clone)]
 pub(crate) struct Base {
     pub(crate) path: PathBuf,
-    /// Whether it is in the state directory, or on a disk there.
+    /// Whether the pool is in the state directory, or on a loop file there.
     pub(crate) own: bool,
-    /// The file or device with its file system, if that is mounted for the pool alone.
+    /// The loop file or device with the pool's file system, if that is mounted only for this pool.
     pub(crate) disk: Option<PathBuf>,
-    /// Finds what its file system can do.
-    pub(crate) find: fn(&Path) -> io::Result<Abilities>,
+    /// Detects the capabilities of the file system at a path.
+    pub(crate) find: fn(&Path) -> io::Result<Capabilities>,
 }
 
 impl Base {
@@ -80,7 +80,8 @@ impl Base {
         self.disk.as_deref().unwrap_or(&self.path)
     }
 
-    /// The file that agents lock while they use the pool. An open file on a mounted disk would keep it from being unmounted.
+    /// The file that agents lock while they use the pool. An open file on a mounted disk would keep it from being
+    /// unmounted.
     fn lock(&self) -> PathBuf {
         self.disk.clone().unwrap_or_else(|| PoolStamp::path(&self.path))
     }
@@ -99,12 +100,12 @@ pub(crate) async fn open(
 pub(crate) async fn open_in(host: &StorageHost, name: &PoolName, base: Base) -> Result<DirStore, Error> {
     let stamp = PoolStamp { pool: name.clone(), member: host.member.clone() };
     let pool = name.clone();
-    let memory = Memory::new(host, name, base.place());
+    let location = LocationRecord::new(host, name, base.place());
     let host = host.clone();
     spawn_blocking("open pool", move || {
-        prepare(&base, &stamp, &memory)?;
+        prepare(&base, &stamp, &location)?;
         let store = DirStore::open(pool, &base, host)?;
-        memory.keep().map(|()| store)
+        location.keep().map(|()| store)
     })
     .await?
 }
@@ -128,8 +129,8 @@ pub(crate) async fn remove(
 /// Removes the pool from this directory unless it holds volumes. Returns whether it was there.
 pub(crate) async fn remove_from(host: &StorageHost, name: &PoolName, base: Base) -> Result<bool, Error> {
     let stamp = PoolStamp { pool: name.clone(), member: host.member.clone() };
-    let memory = Memory::new(host, name, base.place());
-    spawn_blocking("remove pool", move || remove_directories(&base, &stamp, &memory)).await?
+    let location = LocationRecord::new(host, name, base.place());
+    spawn_blocking("remove pool", move || remove_directories(&base, &stamp, &location)).await?
 }
 
 fn base(host: &StorageHost, name: &PoolName, config: &BTreeMap<String, String>) -> Result<Base, Error> {
@@ -159,12 +160,12 @@ pub(crate) fn found(state_dir: &Path) -> io::Result<Vec<(PoolName, MemberName)>>
     Ok(found)
 }
 
-/// Makes the pool this state directory's, if the one that it belongs to has gone.
+/// Transfers the pool to this state directory, unless its current owner still uses it.
 pub(crate) async fn take(host: &StorageHost, name: &PoolName, config: &BTreeMap<String, String>) -> Result<(), Error> {
     take_from(host, name, base(host, name, config)?).await
 }
 
-/// Makes the pool in this directory the state directory's, if the one that it belongs to has gone.
+/// Like [`take`], for the pool in `base`.
 pub(crate) async fn take_from(host: &StorageHost, name: &PoolName, base: Base) -> Result<(), Error> {
     let stamp = PoolStamp { pool: name.clone(), member: host.member.clone() };
     spawn_blocking("take over pool", move || take_directory(&base, &stamp)).await?
@@ -189,13 +190,13 @@ fn take_directory(base: &Base, stamp: &PoolStamp) -> Result<(), Error> {
     }
 }
 
-fn prepare(base: &Base, stamp: &PoolStamp, memory: &Memory) -> Result<(), Error> {
+fn prepare(base: &Base, stamp: &PoolStamp, location: &LocationRecord) -> Result<(), Error> {
     let failed = |error: io::Error| Error::io(format!("pool {}", stamp.pool), "make directories", error);
     let own = base.own;
     let base = &base.path;
     let found = PoolStamp::read(base).map_err(failed)?;
     if found.is_none() {
-        memory.refuse_lost()?;
+        location.check_not_lost()?;
     }
     make_directory(base, 0o711).map_err(failed)?;
     match found {
@@ -207,7 +208,7 @@ fn prepare(base: &Base, stamp: &PoolStamp, memory: &Memory) -> Result<(), Error>
             return Err(Error::invalid(format!("pool {}", stamp.pool), format!("{} {why}", base.display())));
         }
         // The stamp is written before the directories are created: a crash can only leave half a stamp.
-        None if strange_entry(base, PoolStamp::is_named).map_err(failed)?.is_some() => {
+        None if unexpected_entry(base, PoolStamp::is_stamp_file).map_err(failed)?.is_some() => {
             let why = format!("{} is not empty and not a Basalt pool", base.display());
             return Err(Error::invalid(format!("pool {}", stamp.pool), why));
         }
@@ -219,8 +220,8 @@ fn prepare(base: &Base, stamp: &PoolStamp, memory: &Memory) -> Result<(), Error>
     Ok(())
 }
 
-/// An entry of a directory that is not expected there. `lost+found` is in each new ext4.
-fn strange_entry(directory: &Path, is_known: impl Fn(&OsStr) -> bool) -> io::Result<Option<OsString>> {
+/// Returns an unexpected entry of a directory, if any. `lost+found` is ignored, as every new ext4 has it.
+fn unexpected_entry(directory: &Path, is_known: impl Fn(&OsStr) -> bool) -> io::Result<Option<OsString>> {
     let entries = match fs::read_dir(directory) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
         entries => entries?,
@@ -234,19 +235,20 @@ fn strange_entry(directory: &Path, is_known: impl Fn(&OsStr) -> bool) -> io::Res
     Ok(None)
 }
 
-/// Whether an entry of a pool's directory is ours.
+/// Whether a name in the pool's directory belongs to the pool's layout.
 fn is_ours(name: &OsStr) -> bool {
-    DIRECTORIES.iter().any(|(directory, _)| name == *directory) || PoolStamp::is_named(name)
+    DIRECTORIES.iter().any(|(directory, _)| name == *directory) || PoolStamp::is_stamp_file(name)
 }
 
-fn remove_directories(base: &Base, stamp: &PoolStamp, memory: &Memory) -> Result<bool, Error> {
-    let (Base { path: base, own, find, .. }, place) = (base, format!("pool {}", stamp.pool));
+fn remove_directories(base: &Base, stamp: &PoolStamp, location: &LocationRecord) -> Result<bool, Error> {
+    let Base { path: base, own, find, .. } = base;
+    let place = format!("pool {}", stamp.pool);
     let failed = |error: io::Error| Error::io(place.clone(), "remove", error);
     let found = PoolStamp::read(base).map_err(failed)?;
     if found.as_ref().is_some_and(|found| found != stamp && !(*own && found.pool == stamp.pool)) {
         return Err(Error::invalid(place, format!("{} belongs to another pool", base.display())));
     }
-    // Even without a stamp, as somebody may have removed it.
+    // Check for volumes even if there is no stamp, as somebody may have removed the stamp.
     let volumes = match fs::read_dir(base.join("instances")) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => false,
         volumes => volumes.map_err(failed)?.next().is_some(),
@@ -254,12 +256,12 @@ fn remove_directories(base: &Base, stamp: &PoolStamp, memory: &Memory) -> Result
     if volumes && (*own || found.is_some()) {
         return Err(Error::Busy { what: place, why: "it holds volumes".into() });
     }
-    // What is in the state directory goes as a whole.
-    if *own && let Some(name) = strange_entry(base, is_ours).map_err(failed)? {
+    // A pool in the state directory is removed entirely, so it must contain no foreign files.
+    if *own && let Some(name) = unexpected_entry(base, is_ours).map_err(failed)? {
         let why = format!("{} is not part of it: move that elsewhere first", base.join(name).display());
         return Err(Error::Busy { what: place, why });
     }
-    memory.forget()?;
+    location.forget()?;
     if found.is_none() {
         return Ok(false);
     }
@@ -267,7 +269,7 @@ fn remove_directories(base: &Base, stamp: &PoolStamp, memory: &Memory) -> Result
     for (directory, _) in DIRECTORIES {
         trees.remove(&base.join(directory)).map_err(failed)?;
     }
-    // Last: until then a repeated call still recognises the directory.
+    // Remove the stamp last, so that a retry still recognises the directory.
     PoolStamp::remove(base).map_err(failed)?;
     Ok(true)
 }
@@ -281,7 +283,7 @@ pub fn make_directory(path: &Path, mode: u32) -> io::Result<()> {
     })
 }
 
-/// A pool in a directory. See the module's head for the layout.
+/// A pool in a directory. The module documentation describes the layout.
 #[derive(Debug, Clone)]
 pub(crate) struct DirStore {
     inner: Arc<Inner>,
@@ -303,5 +305,5 @@ struct Inner {
     temps: AtomicU64,
     unused: UnusedDirectories,
     regular_drafts: RegularDrafts,
-    abilities: Abilities,
+    capabilities: Capabilities,
 }

@@ -6,9 +6,9 @@
 //!          state/       small files of the engine
 //! ```
 //!
-//! Apart from that the volume is like that of a container, so snapshots, copies and streams treat the disk as any other
-//! file. The kind of a volume follows from the files in it: with neither a disk nor a tree, it has a device, which its
-//! driver knows. Everything here that is not `async` blocks.
+//! Otherwise the volume is like that of a container, so snapshots, copies and streams treat the disk like any other
+//! file. The type of a volume follows from its files: if it has neither a disk file nor `rootfs`, its disk is a device
+//! that the driver provides. All functions that are not `async` do blocking I/O.
 
 mod gpt;
 
@@ -30,11 +30,11 @@ const ISO: &str = "root.iso";
 /// The directory for the engine's small files.
 pub const STATE: &str = "state";
 /// Entries of a volume that the host opens by their paths, and whether they are directories.
-const OPENED: [(&str, bool); 4] = [(ROOTFS, true), (STATE, true), (DISK, false), (ISO, false)];
+const HOST_OPENED_ENTRIES: [(&str, bool); 4] = [(ROOTFS, true), (STATE, true), (DISK, false), (ISO, false)];
 /// Size of a disk if none is requested.
 pub const DEFAULT_SIZE: u64 = 10 << 30;
-/// Sizes are rounded up to a multiple of this, which every size of sectors and of a device's blocks divides. All pools do
-/// it alike: a disk that moves to another one must not be too large for its size there.
+/// Disk sizes are rounded up to a multiple of this, which is a multiple of every sector and device block size. All
+/// pools round alike, so that a disk still fits its configured size after a move to another pool.
 pub(crate) const BLOCK: u64 = 128 << 10;
 /// Size of the pieces in which a disk is searched for zeros.
 const PIECE: usize = 128 << 10;
@@ -65,8 +65,8 @@ pub fn state(directory: &Path) -> io::Result<PathBuf> {
     })
 }
 
-/// Whether the volume has its disk elsewhere: its directory holds neither a disk nor a tree.
-pub fn is_elsewhere(directory: &Path) -> io::Result<bool> {
+/// Whether the volume's disk is an external device: its directory holds neither a disk file nor `rootfs`.
+pub fn has_external_disk(directory: &Path) -> io::Result<bool> {
     Ok(find(directory)?.0 == Content::Files && !fs::try_exists(directory.join(ROOTFS))?)
 }
 
@@ -79,7 +79,7 @@ pub fn disk_of(view: &TreeView) -> io::Result<Option<PathBuf>> {
     }
 }
 
-/// The same, with its length. Blocks.
+/// Like [`disk_of`], and also returns the length. Blocks.
 pub fn image(view: &TreeView) -> io::Result<Option<(PathBuf, u64)>> {
     disk_of(view)?.map(|disk| length(&disk).map(|length| (disk, length))).transpose()
 }
@@ -116,7 +116,7 @@ pub fn copy_data(from: &File, to: &File, size: u64) -> io::Result<()> {
     Ok(())
 }
 
-/// The file that has this content; files have none.
+/// Returns the name of the file that stores this type of content; `None` for a volume of files.
 fn file_of(content: Content) -> Option<&'static str> {
     match content {
         Content::Files => None,
@@ -145,21 +145,22 @@ pub(crate) fn create(directory: &Path, content: Content) -> io::Result<()> {
     File::options().write(true).create_new(true).mode(0o600).open(directory.join(name)).map(drop)
 }
 
-/// Refuses a directory whose content is not of this kind, and returns the size of its disk. `origin` is named in errors.
+/// Refuses a directory whose content is not of this kind, and returns the size of its disk. `origin` is named in
+/// errors.
 pub fn check(directory: &Path, content: Content, origin: &str) -> Result<u64, Error> {
     refuse_links(directory, origin)?;
     let (found, size) = find(directory).map_err(|error| failed(directory, error))?;
-    same(found, content, origin).map(|()| size)
+    check_content(found, content, origin).map(|()| size)
 }
 
 /// Refuses a directory in which the host would follow a link. `origin` is named in errors.
 pub fn refuse_links(directory: &Path, origin: &str) -> Result<(), Error> {
-    for (name, is_directory) in OPENED {
+    for (name, is_directory) in HOST_OPENED_ENTRIES {
         match fs::symlink_metadata(directory.join(name)) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => {}
             Err(error) => return Err(failed(directory, error)),
             Ok(found) if (is_directory && found.is_dir()) || (!is_directory && found.is_file()) => {}
-            // It would lead to files of the host.
+            // A symbolic link could lead to files of the host.
             Ok(_) => return Err(Error::invalid(origin, format!("its {name} is of the wrong type"))),
         }
     }
@@ -167,7 +168,7 @@ pub fn refuse_links(directory: &Path, origin: &str) -> Result<(), Error> {
 }
 
 /// Refuses content of another kind than the wanted one. `origin` is named in errors.
-pub fn same(found: Content, wanted: Content, origin: &str) -> Result<(), Error> {
+pub fn check_content(found: Content, wanted: Content, origin: &str) -> Result<(), Error> {
     let name = |content| match content {
         Content::Files => "a file system",
         Content::Block => "the disk of a virtual machine",
@@ -181,30 +182,30 @@ pub fn same(found: Content, wanted: Content, origin: &str) -> Result<(), Error> 
 }
 
 /// Refuses a new volume whose origin is of another kind, and sets the size of a disk: the requested one, or else at
-/// least `least`. `origin` is named in errors.
-pub fn fit(directory: &Path, content: Content, size: Option<u64>, least: u64, origin: &str) -> Result<(), Error> {
+/// least `min_size`. `origin` is named in errors.
+pub fn fit(directory: &Path, content: Content, size: Option<u64>, min_size: u64, origin: &str) -> Result<(), Error> {
     let found = check(directory, content, origin)?;
     match (content, size) {
         (Content::Files, _) | (Content::Iso, None) => Ok(()),
-        // It was created just now.
+        // The file was just created, and is still empty.
         (Content::Iso, Some(_)) if found == 0 => set_size(directory, size),
         (Content::Iso, Some(size)) if size == found => Ok(()),
         (Content::Iso, Some(size)) => {
             Err(Error::invalid(origin, format!("its ISO image has {found} bytes, and {size} were requested")))
         }
-        (Content::Block, _) => grow(directory, new_size(found, size, least, origin)?),
+        (Content::Block, _) => grow(directory, new_size(found, size, min_size, origin)?),
     }
 }
 
-/// Size of a new disk whose origin has `found` bytes: the requested one, or else at least `least`.
-pub fn new_size(found: u64, size: Option<u64>, least: u64, origin: &str) -> Result<u64, Error> {
+/// Size of a new disk whose origin has `found` bytes: the requested one, or else at least `min_size`.
+pub fn new_size(found: u64, size: Option<u64>, min_size: u64, origin: &str) -> Result<u64, Error> {
     match size {
         Some(size) if rounded(size) < found => {
             let why = format!("its disk of {found} bytes is larger than the requested size of {size} bytes");
             Err(Error::invalid(origin, why))
         }
         Some(size) => Ok(rounded(size)),
-        None => Ok(rounded(found.max(least))),
+        None => Ok(rounded(found.max(min_size))),
     }
 }
 
@@ -236,7 +237,7 @@ pub fn grow(directory: &Path, size: u64) -> Result<(), Error> {
                 return Ok(Some(found));
             }
             disk.set_len(size)?;
-            has_grown(&disk, size)?;
+            extend_partition_table(&disk, size)?;
             Ok(None)
         };
         match work().map_err(|error| failed(directory, error))? {
@@ -246,8 +247,8 @@ pub fn grow(directory: &Path, size: u64) -> Result<(), Error> {
     })
 }
 
-/// Moves what belongs to the end of a disk that has grown to this size.
-pub fn has_grown(disk: &File, size: u64) -> io::Result<()> {
+/// Moves the backup partition table to the end of a disk that has grown to `size`, unless the disk is in use.
+pub fn extend_partition_table(disk: &File, size: u64) -> io::Result<()> {
     // An engine that uses the disk holds locks on it. Its guest sees the new size and moves its tables itself.
     match rustix::fs::fcntl_lock(disk, FlockOperation::NonBlockingLockExclusive) {
         Ok(()) => gpt::extend(disk, size)?,
@@ -298,11 +299,11 @@ mod tests {
         );
         set_size(directory, Some(1 << 20)).unwrap();
         assert_eq!(find(directory).unwrap(), (block, 1 << 20), "a state may have a smaller disk");
-        assert!(!is_elsewhere(directory).unwrap());
+        assert!(!has_external_disk(directory).unwrap());
         std::fs::remove_file(directory.join(DISK)).unwrap();
-        assert!(is_elsewhere(directory).unwrap());
+        assert!(has_external_disk(directory).unwrap());
         std::fs::create_dir(directory.join(ROOTFS)).unwrap();
-        assert!(!is_elsewhere(directory).unwrap());
+        assert!(!has_external_disk(directory).unwrap());
     }
 
     #[test]

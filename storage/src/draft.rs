@@ -1,4 +1,4 @@
-//! Copies that show one moment of a volume in use, in pools that copy file by file.
+//! Point-in-time copies of a volume that is in use, in pools that copy file by file.
 //!
 //! ```text
 //!  Snapshots::draft: copies while guests run --> the caller pauses them: catch_up --> it resumes them: a snapshot or a volume
@@ -15,20 +15,22 @@ use crate::{Attached, Error, NewVolume, Progress, Selection};
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Recurrence {
     Once,
-    /// When the snapshot is removed, the pool keeps its files for a while, so that the next such draft only copies changes.
+    /// When the snapshot is removed, the pool keeps its files for a while, so that the next such draft only copies
+    /// changes.
     Regular,
 }
 
 /// A copy of a volume that was made while it changed. Nobody else sees it, and it is removed when it is dropped.
 #[async_trait]
 pub trait Draft: Send + Debug {
-    /// Copies what has changed since. If nothing writes to the volume meanwhile, the draft shows that moment.
+    /// Copies the changes since the last pass. If nothing writes to the volume meanwhile, the draft is then consistent.
     async fn catch_up(self: Box<Self>) -> Result<Box<dyn Draft>, Error>;
 
-    /// Makes it a snapshot of its volume, like [`Snapshots::take`](crate::Snapshots::take).
+    /// Makes the draft a snapshot of its volume, like [`Snapshots::take`](crate::Snapshots::take).
     async fn into_snapshot(self: Box<Self>, snapshot: SnapshotId) -> Result<(), Error>;
 
-    /// Makes it the content of a new volume with the selected snapshots, like [`Streams::copy`](crate::Streams::copy).
+    /// Makes the draft the content of a new volume with the selected snapshots, like
+    /// [`Streams::copy`](crate::Streams::copy).
     async fn into_volume(
         self: Box<Self>,
         selection: &Selection,

@@ -38,7 +38,6 @@ pub enum Error {
         place: String,
         /// The step that failed.
         step: String,
-        /// The system's error.
         source: BoxError,
     },
     /// Wrong input.
@@ -46,15 +45,13 @@ pub enum Error {
     Invalid {
         /// The object with the wrong input.
         what: String,
-        /// Why.
         why: String,
     },
     /// The volume's epoch differs from the caller's: one of the two is stale, and nothing was changed.
     #[error("volume {id} has epoch {found}, not {wanted}")]
     Epoch {
-        /// The volume.
         id: VolumeId,
-        /// The epoch stamped on it.
+        /// The epoch stamped on the volume.
         found: Epoch,
         /// The caller's epoch.
         wanted: Epoch,
@@ -70,9 +67,8 @@ pub enum Error {
     /// In use.
     #[error("{what} is in use: {why}")]
     Busy {
-        /// The object.
         what: String,
-        /// By what.
+        /// What uses the object.
         why: String,
     },
     /// The host failed.
@@ -82,7 +78,6 @@ pub enum Error {
         place: String,
         /// The step that failed.
         step: String,
-        /// The cause.
         source: BoxError,
     },
 }

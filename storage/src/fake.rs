@@ -25,7 +25,7 @@ use crate::{
 /// Size of the pool in bytes.
 const TOTAL: u64 = 10 << 30;
 
-/// The fake pool; see the module's head. Clones are the same pool.
+/// The fake pool. Clones share the same state.
 #[derive(Debug, Clone)]
 pub struct FakeStore {
     kind: PoolKind,

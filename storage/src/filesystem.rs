@@ -87,7 +87,7 @@ pub(crate) fn free(path: &Path) -> io::Result<u64> {
     Ok(space.total.saturating_sub(space.used))
 }
 
-/// Whether nothing can be written there. The kernel does that to a file system when its disk fails.
+/// Whether the file system is read-only. The kernel remounts a file system read-only when its disk fails.
 pub(crate) fn is_readonly(path: &Path) -> io::Result<bool> {
     Ok(fs::statvfs(path)?.f_flag.contains(fs::StatVfsMountFlags::RDONLY))
 }
@@ -97,7 +97,7 @@ pub fn sync(path: &Path) -> io::Result<()> {
     Ok(fs::syncfs(std::fs::File::open(path)?)?)
 }
 
-/// The present second since 1970: files that are changed from now on get it, or a later one.
+/// Returns the current time in seconds since the Unix epoch, for comparison with file timestamps.
 pub fn now() -> i64 {
     let since = SystemTime::now().duration_since(UNIX_EPOCH);
     since.ok().and_then(|since| i64::try_from(since.as_secs()).ok()).unwrap_or(0)

@@ -27,6 +27,7 @@
 //! agent's.
 
 pub mod btrfs;
+pub mod btrfs_kernel;
 mod build;
 mod cancellation;
 mod changed_blocks;
@@ -68,7 +69,7 @@ pub use filesystem::idmap_mounts;
 pub use host::StorageHost;
 pub use loop_file::overcommitted_pools;
 pub use native::{Native, NativeBuild};
-pub use pool::{grow_pool, left_pools, open_pool, probe, remove_pool, take_pool, update_pool};
+pub use pool::{grow_pool, open_pool, pools_in_state_dir, probe, remove_pool, take_pool, update_pool};
 pub use port::{Images, Snapshots, Store, Streams, Volumes};
 pub use progress::Progress;
 pub use properties::has_protected_files;
@@ -80,6 +81,6 @@ pub use volume::{
     TreeView,
 };
 
-/// The agent's record of a volume, beside its root or disk: what the cluster knew of it. It stays in the pool, so streams
-/// leave it out.
+/// Name of the file, beside a volume's root or disk, in which the agent records the cluster's state of the volume. The
+/// file belongs to the pool, so streams leave it out.
 pub const RECORD: &str = "record.json";

@@ -32,7 +32,10 @@ pub(crate) fn found(state_dir: &Path, kind: &str) -> io::Result<Vec<(PoolName, P
     };
     let paths: Vec<PathBuf> = files.map(|file| Ok(file?.path())).collect::<io::Result<_>>()?;
     let pool = |path: PathBuf| {
-        let name = path.file_stem().filter(|_| path.extension().is_some_and(|found| found == kind))?;
+        if path.extension()? != kind {
+            return None;
+        }
+        let name = path.file_stem()?;
         Some((PoolName::new(name.to_str()?).ok()?, path))
     };
     Ok(paths.into_iter().filter_map(pool).collect())
@@ -52,7 +55,7 @@ pub fn overcommitted_pools(state_dir: &Path) -> io::Result<Vec<PoolName>> {
     Ok(if fits { Vec::new() } else { pools })
 }
 
-/// Makes an empty file of this size, or of the default one. A file that is there is emptied.
+/// Creates a sparse file of this size, or of the default size. An existing file is truncated.
 pub(crate) fn make(path: &Path, size: Option<u64>) -> io::Result<()> {
     block_in_place(|| {
         let directory = path.parent().unwrap_or(path);
@@ -66,7 +69,7 @@ pub(crate) fn make(path: &Path, size: Option<u64>) -> io::Result<()> {
     })
 }
 
-/// Enlarges the file of a pool that is in use. It never gets shorter: that would cut off the end of the file system in it.
+/// Enlarges the file of a pool that is in use. Refuses to shrink it, which would cut off the end of its file system.
 pub(crate) async fn grow(pool: &str, path: &Path, size: u64) -> Result<(), Error> {
     let failed = |error: io::Error| match error.kind() {
         io::ErrorKind::FileTooLarge | io::ErrorKind::InvalidInput => {
@@ -91,8 +94,8 @@ pub(crate) fn fixed(pool: &str) -> Error {
     Error::unsupported(pool, "basaltd cannot enlarge the storage that it was made on: use the tools of the host")
 }
 
-/// A fifth of what is free, between 5 and 30 GiB. A full pool must not fill its disk, so it is at most what that can `spare`,
-/// if a file system fits into that.
+/// Returns a fifth of the free space, between 5 and 30 GiB. A full pool must not fill its disk, so the result is capped
+/// at `spare`, but is always large enough for a file system.
 fn default_size(free: u64, spare: u64) -> u64 {
     (free / 5).clamp(5 * GIB, 30 * GIB).min(spare / MIB * MIB).max(128 * MIB)
 }

@@ -1,5 +1,5 @@
-//! Remembers where each pool was made. When nothing is there any more, its disk is missing or not mounted, and no empty
-//! pool must take its place.
+//! Records where each pool was created. If a pool is no longer at its recorded location, its disk is missing or not
+//! mounted, and an empty pool must not be created in its place.
 
 use std::io;
 use std::os::unix::fs::DirBuilderExt;
@@ -13,23 +13,23 @@ use crate::{Error, StorageHost};
 
 const DIRECTORY: &str = "disks";
 
-/// The memory of one pool: a small file in the state directory.
+/// The recorded location of one pool: a small file in the state directory.
 #[derive(Debug, Clone)]
-pub(crate) struct Memory {
+pub(crate) struct LocationRecord {
     directory: PathBuf,
     name: String,
     /// The directory, file, device or dataset that holds the pool.
     place: PathBuf,
-    /// The same, relative to the state directory if it is there: that can be moved.
+    /// The location as recorded: relative to the state directory if it is inside, because that directory can be moved.
     stored: PathBuf,
     /// `pool NAME`, for errors.
     pool: String,
 }
 
-impl Memory {
-    /// That of the pool at this place.
+impl LocationRecord {
+    /// `place` is the pool's configured location.
     pub(crate) fn new(host: &StorageHost, pool: &PoolName, place: &Path) -> Self {
-        Memory {
+        LocationRecord {
             directory: host.state_dir.join(DIRECTORY),
             name: name(pool),
             place: place.to_owned(),
@@ -38,17 +38,17 @@ impl Memory {
         }
     }
 
-    /// Whether a pool was made at this place.
-    pub(crate) fn is_made(&self) -> io::Result<bool> {
+    /// Whether a pool was created at this location.
+    pub(crate) fn was_created(&self) -> io::Result<bool> {
         match fs::read(self.directory.join(&self.name)) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(false),
             found => Ok(found? == self.stored.as_os_str().as_encoded_bytes()),
         }
     }
 
-    /// Refuses to make a pool where one was before.
-    pub(crate) fn refuse_lost(&self) -> Result<(), Error> {
-        match self.is_made() {
+    /// Refuses to create a pool at a location where one was created before.
+    pub(crate) fn check_not_lost(&self) -> Result<(), Error> {
+        match self.was_created() {
             Ok(false) => Ok(()),
             Ok(true) => Err(Error::Host {
                 place: self.pool.clone(),
@@ -59,11 +59,11 @@ impl Memory {
         }
     }
 
-    /// Remembers the place of a complete pool.
+    /// Records the location of a complete pool.
     pub(crate) fn keep(&self) -> Result<(), Error> {
         block_in_place(|| {
             let keep = || -> io::Result<()> {
-                if self.is_made()? {
+                if self.was_created()? {
                     return Ok(());
                 }
                 std::fs::DirBuilder::new().recursive(true).mode(0o700).create(&self.directory)?;
@@ -82,8 +82,8 @@ impl Memory {
     }
 }
 
-/// Whether the data of a pool is not in its directory: that is where its disk is mounted.
-pub(crate) fn is_mounted_only(state_dir: &Path, pool: &PoolName) -> io::Result<bool> {
+/// Whether the pool's directory is only a mount point, for data that is recorded to be elsewhere.
+pub(crate) fn is_mount_point_only(state_dir: &Path, pool: &PoolName) -> io::Result<bool> {
     match fs::read(state_dir.join(DIRECTORY).join(name(pool))) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(false),
         found => Ok(found? != Path::new("storage-pools").join(pool.as_str()).as_os_str().as_encoded_bytes()),
@@ -118,20 +118,20 @@ mod tests {
             engine: None,
         };
         let pool = PoolName::new("fast").unwrap();
-        let at = |state_dir: &Path, place: &str| Memory::new(&host(state_dir), &pool, &state_dir.join(place));
-        at(&before, "/srv/fast").refuse_lost().unwrap();
+        let at = |state_dir: &Path, place: &str| LocationRecord::new(&host(state_dir), &pool, &state_dir.join(place));
+        at(&before, "/srv/fast").check_not_lost().unwrap();
         for place in ["/srv/fast", "storage-pools/fast"] {
             at(&before, place).keep().unwrap();
-            assert_eq!(is_mounted_only(&before, &pool).unwrap(), place.starts_with('/'));
-            at(&before, "/srv/other").refuse_lost().unwrap();
-            let lost = at(&before, place).refuse_lost().unwrap_err().to_string();
+            assert_eq!(is_mount_point_only(&before, &pool).unwrap(), place.starts_with('/'));
+            at(&before, "/srv/other").check_not_lost().unwrap();
+            let lost = at(&before, place).check_not_lost().unwrap_err().to_string();
             assert!(lost.starts_with("pool fast: ") && lost.ends_with(&format!("{place} is missing")), "{lost}");
         }
         std::fs::rename(&before, &after).unwrap();
         let moved = at(&after, "storage-pools/fast");
-        assert!(moved.refuse_lost().is_err(), "a state directory can be moved");
+        assert!(moved.check_not_lost().is_err(), "a state directory can be moved");
         moved.forget().unwrap();
         moved.forget().unwrap();
-        moved.refuse_lost().unwrap();
+        moved.check_not_lost().unwrap();
     }
 }

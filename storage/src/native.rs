@@ -1,5 +1,5 @@
-//! The optional port of drivers whose file system can send a state, or the changes since an earlier one, by itself. That
-//! is faster than reading trees, but only a pool of the same format can receive it.
+//! The optional port of drivers whose file system can itself send a snapshot, in full or incrementally. That is faster
+//! than reading trees, but only a pool of the same format can receive the stream.
 
 use std::fmt::Debug;
 use std::sync::Arc;
@@ -16,26 +16,30 @@ pub trait Native: Send + Sync + Debug {
     /// Name of the format: only a pool with an equal one can read it.
     fn format(&self) -> &'static str;
 
-    /// The same pool with a more compact format, which earlier releases and other servers cannot read. Its builds read both.
+    /// Returns a sender for the same pool with a more compact format, which earlier releases and other servers cannot
+    /// read. Its builds accept both formats.
     fn newer(&self) -> Option<Arc<dyn Native>> {
         None
     }
 
-    /// Writes a snapshot, or the changes to it from the earlier one that is named first. `progress` counts the bytes written.
+    /// Writes the snapshot `point`, incrementally if `base` is given. `progress` counts the bytes written.
     async fn send(
         &self,
         id: VolumeId,
-        changes: (Option<SnapshotId>, SnapshotId),
+        base: Option<SnapshotId>,
+        point: SnapshotId,
         out: &mut (dyn AsyncWrite + Send + Unpin),
         progress: &Progress,
     ) -> Result<(), Error>;
 
-    /// Writes the rest of such a stream, after it was cut off. The [token](NativeBuild::token) of the receiver says what is
-    /// missing; one that belongs to another snapshot is [`Error::Invalid`].
+    /// Resumes a stream that was cut off. The receiver's [token](NativeBuild::token) identifies the missing part; a
+    /// token for another snapshot is [`Error::Invalid`].
     async fn resume(
         &self,
         id: VolumeId,
-        _rest: (Option<SnapshotId>, SnapshotId, &str),
+        _base: Option<SnapshotId>,
+        _point: SnapshotId,
+        _token: &str,
         _out: &mut (dyn AsyncWrite + Send + Unpin),
         _progress: &Progress,
     ) -> Result<(), Error> {
@@ -50,8 +54,8 @@ pub trait Native: Send + Sync + Debug {
 /// A volume under construction that receives states in the format of its pool.
 #[async_trait]
 pub trait NativeBuild: Build {
-    /// Reads the next state from a stream, and makes it snapshot `point`. An increment begins with the present state:
-    /// one for another state is [`Error::Invalid`], and so is a damaged stream. `progress` counts the bytes read.
+    /// Reads the next state from a stream, and makes it snapshot `point`. A damaged stream, or an incremental stream
+    /// that is not based on the current state, is [`Error::Invalid`]. `progress` counts the bytes read.
     async fn receive(
         &mut self,
         point: SnapshotId,
@@ -60,8 +64,8 @@ pub trait NativeBuild: Build {
         progress: &Progress,
     ) -> Result<(), Error>;
 
-    /// After a stream was cut off: what the sender needs to [send the rest](Native::resume), with which `receive` then goes
-    /// on. `None` if nothing has been kept, and the build can only be dropped.
+    /// After a stream was cut off, returns the token with which the sender can [resume](Native::resume) it. `receive`
+    /// then reads the rest. `None` if nothing was kept, and the build can only be dropped.
     async fn token(&mut self) -> Result<Option<String>, Error> {
         Ok(None)
     }

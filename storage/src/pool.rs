@@ -12,7 +12,7 @@ use basalt_runtime::CommandRunner;
 use crate::{Error, StorageHost, Store, btrfs, dir, loop_file, memory, state_id, zfs, zpool};
 
 impl StorageHost {
-    /// The host of a state directory, which gets a name now if it has none. Blocks.
+    /// Creates the host for a state directory, and assigns the directory a name if it has none. Blocks.
     pub fn open(state_dir: &Path, runner: Arc<dyn CommandRunner>) -> Result<Self, Error> {
         let state_dir = state_id::normalise(state_dir);
         let member = state_id::identify(&state_dir)
@@ -20,10 +20,10 @@ impl StorageHost {
         Ok(StorageHost { state_dir, runner, member, engine: None })
     }
 
-    /// Gives a state directory the name that a lost one had, so that it opens the pools of that. A directory with pools in it
-    /// keeps the name under which they were made. Blocks.
-    pub fn name_again(state_dir: &Path, name: &MemberName) -> Result<(), Error> {
-        let named = left_pools(state_dir).and_then(|pools| {
+    /// Gives a state directory the name of a lost one, so that it can open the lost directory's pools. A directory that
+    /// contains pools keeps the name under which they were created. Blocks.
+    pub fn restore_name(state_dir: &Path, name: &MemberName) -> Result<(), Error> {
+        let named = pools_in_state_dir(state_dir).and_then(|pools| {
             if pools.is_empty() {
                 state_id::store_name(state_dir, name)
             } else {
@@ -36,10 +36,10 @@ impl StorageHost {
 
 /// Opens a pool on this host, creates it if it does not exist, and removes incomplete objects of a crashed run.
 ///
-/// Keys of `config`, all optional. dir: `source` (a directory). zfs: `source` (a file, a block device, or an existing pool
-/// or dataset), `size` (of a new file; 20 % of the free space between 5 and 30 GiB by default), `zfs.pool_name`
-/// (`basalt-<member>-<pool>` by default), `volume.zfs.blocksize`. btrfs: `source` (a file, a block device, or a directory on
-/// btrfs), `size` as for zfs, `btrfs.mount_options`. Other keys are ignored.
+/// Keys of `config`, all optional. dir: `source` (a directory). zfs: `source` (a file, a block device, or an existing
+/// pool or dataset), `size` (of a new file; 20 % of the free space between 5 and 30 GiB by default), `zfs.pool_name`
+/// (`basalt-<member>-<pool>` by default), `volume.zfs.blocksize`. btrfs: `source` (a file, a block device, or a
+/// directory on btrfs), `size` as for zfs, `btrfs.mount_options`. Other keys are ignored.
 pub async fn open_pool(
     host: &StorageHost,
     name: &PoolName,
@@ -54,7 +54,7 @@ pub async fn open_pool(
     }
 }
 
-/// Gives an open pool those keys that can change while it is in use.
+/// Applies to an open pool the configuration keys that can change while it is in use.
 pub async fn update_pool(
     host: &StorageHost,
     name: &PoolName,
@@ -97,8 +97,8 @@ pub async fn remove_pool(
     }
 }
 
-/// Makes an existing pool this state directory's, with all that is in it, when the one that it belongs to has gone. Refused
-/// with [`Error::Busy`] while another agent uses it; [`Error::NotFound`] if there is no pool at its source.
+/// Transfers an existing pool and its content from a lost state directory to this one. Refused with [`Error::Busy`]
+/// while another agent uses the pool; [`Error::NotFound`] if there is no pool at its source.
 pub async fn take_pool(
     host: &StorageHost,
     name: &PoolName,
@@ -118,13 +118,13 @@ fn not_local(kind: PoolKind) -> Error {
 }
 
 /// The pools in a state directory, whether the cluster knows them or not. Blocks.
-pub fn left_pools(state_dir: &Path) -> io::Result<Vec<(PoolName, PoolKind)>> {
+pub fn pools_in_state_dir(state_dir: &Path) -> io::Result<Vec<(PoolName, PoolKind)>> {
     let zfs = zpool::in_files(state_dir)?;
     let btrfs = btrfs::in_files(state_dir)?;
     let mut found = Vec::new();
     for (name, _) in dir::found(state_dir)? {
-        // One on btrfs is in the same place as plain directories while it is mounted.
-        if !btrfs.contains(&name) && !memory::is_mounted_only(state_dir, &name)? {
+        // A mounted Btrfs pool looks like a `dir` pool.
+        if !btrfs.contains(&name) && !memory::is_mount_point_only(state_dir, &name)? {
             found.push((name, PoolKind::Dir));
         }
     }

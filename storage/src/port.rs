@@ -1,9 +1,9 @@
 //! The ports: what a pool on this host can do. The conformance suite in [`crate::testing`] defines their behaviour.
 //!
 //! **Who may call.** The agent that holds the epoch of the volume's owner. Calls for different volumes may run at the
-//! same time; the caller serialises calls for one volume, and a live [`TreeView`] or [`Build`](crate::Build) counts as a
-//! running call. Only [`Volumes::open`] and [`Volumes::usage`] may come at any time, and snapshots may be taken and removed
-//! while others of the volume are read or sent.
+//! same time; the caller serialises calls for one volume, and a live [`TreeView`] or [`Build`](crate::Build) counts as
+//! a running call. Only [`Volumes::open`] and [`Volumes::usage`] may come at any time, and snapshots may be taken and
+//! removed while others of the volume are read or sent.
 //!
 //! **Cancellation.** Dropping a future may leave an incomplete object, which the next `ensure` or `destroy` of that
 //! object completes or removes; the same holds after `kill -9`. A missing volume or snapshot is [`Error::NotFound`].
@@ -27,9 +27,7 @@ use crate::{
 /// An open pool. Clones are the same pool.
 #[derive(Debug, Clone)]
 pub struct Store {
-    /// Its volumes.
     pub volumes: Arc<dyn Volumes>,
-    /// Their snapshots.
     pub snapshots: Arc<dyn Snapshots>,
     /// Unpacked images that volumes are made from.
     pub images: Arc<dyn Images>,
@@ -40,7 +38,7 @@ pub struct Store {
 }
 
 impl Store {
-    /// The pool that a driver without native streams serves.
+    /// Creates the store for a driver without native streams.
     pub fn new(driver: Arc<impl Volumes + Snapshots + Images + Streams + 'static>) -> Self {
         let volumes = driver.clone();
         let snapshots = driver.clone();
@@ -51,7 +49,7 @@ impl Store {
     /// Whether the disk of a volume consists of layers, so that it can be copied and snapshotted while its guest runs.
     pub async fn has_layers(&self, id: VolumeId) -> bool {
         let Ok(Some(Attached::Device { disk, .. })) = self.volumes.open(id).await else { return false };
-        // A link may lead to shared storage that hangs.
+        // Do not follow a link, which may lead to unresponsive shared storage.
         fs::symlink_metadata(&disk).is_ok_and(|found| found.is_dir())
     }
 
@@ -105,7 +103,7 @@ pub trait Volumes: Send + Sync + Debug {
     /// must be notified.
     fn limits_files(&self) -> bool;
 
-    /// Whether the files of a volume are in a file system of its size, which is expensive to change.
+    /// Whether each volume of files has its own fixed-size file system, which is expensive to resize.
     fn formats_files(&self) -> bool {
         false
     }
@@ -131,10 +129,11 @@ pub trait Volumes: Send + Sync + Debug {
         self.usage(id).await
     }
 
-    /// Size and use of the whole pool. The agent calls this every few seconds, and drivers do their periodic work in it.
+    /// Size and use of the whole pool. The agent calls this every few seconds, and drivers do their periodic work in
+    /// it.
     async fn space(&self) -> Result<Space, Error>;
 
-    /// The device number of the file system whose space the pool reports, if other pools can be on that too.
+    /// The device number of the file system whose space the pool reports, if other pools can share that file system.
     fn device(&self) -> Option<u64> {
         None
     }
@@ -173,26 +172,26 @@ pub trait Snapshots: Send + Sync + Debug {
     /// Complete snapshots of the volume, oldest first. None for a missing volume.
     async fn list(&self, id: VolumeId) -> Result<Vec<SnapshotId>, Error>;
 
-    /// The same snapshots, each with the name of its state.
+    /// Like [`list`](Self::list), with the [`Guid`] of each snapshot.
     async fn guids(&self, id: VolumeId) -> Result<Vec<(SnapshotId, Guid)>, Error> {
         Ok(self.list(id).await?.into_iter().map(|snapshot| (snapshot, snapshot.into())).collect())
     }
 
     /// Gives the volume the snapshot's content; a disk gets the size that it had then. The volume's stamp, the limit of
     /// its files, what is reserved for it and *all* snapshots, even newer ones, are kept. The guest must be stopped.
-    /// Atomic: at any moment the volume has either the old or the new content, and the call can be repeated after a crash
-    /// at any point.
+    /// Atomic: at any moment the volume has either the old or the new content, and the call can be repeated after a
+    /// crash at any point.
     async fn restore(&self, id: VolumeId, snapshot: SnapshotId) -> Result<Attached, Error>;
 
     /// Removes a snapshot; a missing one is a success.
     async fn remove(&self, id: VolumeId, snapshot: SnapshotId) -> Result<(), Error>;
 
-    /// Bytes that its removal would free, as far as known; [`Error::Unsupported`] as long as the pool does not count them.
+    /// Bytes that removing the snapshot would free; [`Error::Unsupported`] as long as the pool does not count them.
     /// May walk the tree: seconds, not microseconds.
     async fn usage(&self, id: VolumeId, snapshot: SnapshotId) -> Result<u64, Error>;
 
-    /// The size that a volume needs for the snapshot's content: the length of its disk or its own file system, or else the
-    /// bytes that would count towards the limit of its files. May walk the tree, and is [`Error::Unsupported`] as
+    /// The size that a volume needs for the snapshot's content: the length of its disk or its own file system, or else
+    /// the bytes that would count towards the limit of its files. May walk the tree, and is [`Error::Unsupported`] as
     /// long as the pool does not count those bytes.
     async fn size(&self, id: VolumeId, snapshot: SnapshotId) -> Result<u64, Error>;
 
@@ -203,20 +202,21 @@ pub trait Snapshots: Send + Sync + Debug {
     /// backups. `None` without a disk, and in pools that need no base or cannot tell. May read all that has changed.
     async fn changed_blocks(
         &self,
-        _snapshot: (VolumeId, SnapshotId),
+        _id: VolumeId,
+        _snapshot: SnapshotId,
         _view: &TreeView,
         _series: VolumeId,
     ) -> Result<Option<ChangedBlocks>, Error> {
         Ok(None)
     }
 
-    /// Makes a snapshot of a disk the base of a series, in place of the previous one. Once the snapshot is removed, the pool
-    /// keeps its state out of sight. It may release a base at any time, as that only costs one complete read.
-    async fn keep_base(&self, _snapshot: (VolumeId, SnapshotId), _series: VolumeId) -> Result<(), Error> {
+    /// Makes a snapshot of a disk the base of a backup series, in place of the previous base. When the snapshot is
+    /// removed, the pool keeps it hidden. The pool may release a base at any time, which only costs one complete read.
+    async fn keep_base(&self, _id: VolumeId, _snapshot: SnapshotId, _series: VolumeId) -> Result<(), Error> {
         Ok(())
     }
 
-    /// Releases all bases but those of these volumes and series. May come at any time.
+    /// Releases all bases except those of these pairs of volume and series. May be called at any time.
     async fn release_bases(&self, _except: &BTreeSet<(VolumeId, VolumeId)>) -> Result<(), Error> {
         Ok(())
     }
@@ -255,8 +255,8 @@ pub trait Streams: Send + Sync + Debug {
         progress: &Progress,
     ) -> Result<Attached, Error>;
 
-    /// Like a [copy](Self::copy) of the present content and these snapshots, for a caller that destroys `from` next. Files
-    /// are not read, so this works whatever they are. `from` may be gone afterwards.
+    /// Like a [copy](Self::copy) of the current content and these snapshots, for a caller that destroys `from` next. No
+    /// files are read, so this works for any content. `from` may no longer exist afterwards.
     async fn rename(
         &self,
         from: VolumeId,
@@ -268,13 +268,13 @@ pub trait Streams: Send + Sync + Debug {
 
     /// Begins to build the volume state by state.
     ///
-    /// With `base`, a snapshot of it, a complete volume with this epoch is refreshed instead: it keeps its snapshots, and
-    /// gets more. If the new content has no state in common with the volume, any snapshot serves, and the first state is
-    /// begun empty.
+    /// With `base`, a snapshot of it, a complete volume with this epoch is refreshed instead: it keeps its snapshots,
+    /// and gets more. If the new content has no state in common with the volume, any snapshot serves, and the first
+    /// state is begun empty.
     async fn build(&self, to: &NewVolume, base: Option<SnapshotId>) -> Result<Built, Error>;
 
-    /// Begins to refresh a complete volume like [`build`](Self::build), with its present content as the base. `None`
-    /// where a snapshot of that costs next to nothing: it can be the base.
+    /// Begins to refresh a complete volume like [`build`](Self::build), with its current content as the base. Returns
+    /// `None` if snapshots are cheap in this pool: the caller then takes one and uses it as the base.
     async fn renew(&self, _to: &NewVolume) -> Result<Option<Box<dyn Build>>, Error> {
         Ok(None)
     }

@@ -32,7 +32,7 @@ impl Progress {
         self.flattened.fetch_max(subvolumes, Ordering::Relaxed);
     }
 
-    /// The most subvolumes of any state that have become plain directories.
+    /// Returns the largest number of subvolumes that have become plain directories in any one state.
     pub fn flattened(&self) -> u64 {
         self.flattened.load(Ordering::Relaxed)
     }

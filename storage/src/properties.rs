@@ -1,13 +1,13 @@
 //! Properties of files and directories that are not extended attributes: `chattr` flags, and being a Btrfs subvolume.
 //!
-//! Streams and archives carry them as extended attributes with reserved names, which earlier releases skip. They are never
-//! stored under these names. Everything here but [`has_protected_files`] blocks.
+//! Streams and archives carry them as extended attributes with reserved names, which earlier releases skip. They are
+//! never stored under these names. Everything here but [`has_protected_files`] blocks.
 
 use std::ffi::OsStr;
 use std::io;
 use std::path::Path;
 
-use crate::btrfs::kernel::call;
+use crate::btrfs_kernel::call;
 use rustix::io::Errno;
 
 use crate::confined::flags::{Flags, PROTECTION};
@@ -16,7 +16,7 @@ use crate::{TreeView, copy, filesystem};
 
 /// Prefix of the reserved names.
 pub(crate) const RESERVED: &[u8] = b"trusted.basalt.";
-/// Its value has the letters of `chattr`.
+/// Reserved attribute whose value lists the flags as `chattr` letters.
 const FLAGS: &[u8] = b"trusted.basalt.flags";
 const SUBVOLUME: &[u8] = b"trusted.basalt.subvolume";
 const LETTERS: [(u8, Flags); 6] = [
@@ -27,7 +27,7 @@ const LETTERS: [(u8, Flags); 6] = [
     (b'd', Flags::NODUMP),
     (b'i', Flags::IMMUTABLE),
 ];
-/// Most subvolumes of a guest that are copied with its volume: each takes some milliseconds.
+/// Maximum number of a guest's subvolumes that are copied with its volume. Each takes some milliseconds.
 pub(crate) const MAX_SUBVOLUMES: usize = 2000;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -53,7 +53,7 @@ impl Properties {
         Ok(Properties { flags: node.flags()?, subvolume })
     }
 
-    /// Returns them as extended attributes; none for an ordinary entry.
+    /// Encodes the properties as extended attributes. An ordinary entry has none.
     pub(crate) fn encode(self) -> Vec<(Vec<u8>, Vec<u8>)> {
         let mut xattrs = Vec::new();
         if !self.flags.is_empty() {
@@ -68,7 +68,7 @@ impl Properties {
         xattrs
     }
 
-    /// Finds them among extended attributes. Unknown letters may be those of a later release.
+    /// Decodes the properties from extended attributes. Unknown letters are ignored, as a later release may add some.
     pub(crate) fn decode(xattrs: &[(Vec<u8>, Vec<u8>)]) -> Self {
         let value = |wanted: &[u8]| xattrs.iter().find(|(name, _)| name == wanted).map(|(_, value)| value.as_slice());
         let letters = value(FLAGS).unwrap_or_default();
@@ -82,8 +82,8 @@ impl Properties {
         self.flags
     }
 
-    /// Gives them to an entry that has none, and is complete: they may forbid further changes. Returns whether the entry is
-    /// as immutable or append-only as it should be.
+    /// Applies the properties to an entry that has none. The entry must be complete, as they may forbid further
+    /// changes. Returns `false` if the immutable or append-only flag could not be set.
     pub(crate) fn apply(self, node: &Node) -> io::Result<bool> {
         let is_protected = self.flags.is_empty() || node.set_flags(self.flags)?;
         if self.subvolume == Some(Subvolume::ReadOnly)
@@ -99,7 +99,7 @@ impl Properties {
 pub async fn has_protected_files(view: TreeView) -> bool {
     let search = move || {
         let mut is_found = false;
-        // What was found before an error counts.
+        // Ignore errors, and report what was found until then.
         let _ = Tree::open(view.volume()).and_then(|tree| {
             tree.walk(&mut |_, node, visit| {
                 is_found = is_found || visit == Visit::Enter && node.flags()?.intersects(PROTECTION);
@@ -143,14 +143,13 @@ pub(crate) fn remove_all(tree: &Tree, path: impl AsRef<Path>) -> io::Result<()> 
 /// Creates the subvolumes of a volume that is being unpacked.
 #[derive(Debug)]
 pub(crate) struct NewSubvolumes {
-    /// How many more the volume can hold: none, unless it is in a Btrfs pool.
+    /// How many more subvolumes may be created: none, unless the volume is in a Btrfs pool.
     remaining: usize,
-    /// How many have become plain directories.
+    /// How many subvolumes have become plain directories.
     pub(crate) flattened: u64,
 }
 
 impl NewSubvolumes {
-    /// For the volume in this directory.
     pub(crate) fn of(volume: &Tree) -> Self {
         let is_subvolume = matches!(volume.node("").and_then(|node| open_subvolume(&node)), Ok(Some(_)));
         NewSubvolumes { remaining: if is_subvolume { MAX_SUBVOLUMES } else { 0 }, flattened: 0 }

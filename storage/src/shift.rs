@@ -12,8 +12,8 @@
 //!
 //! Guest ids beyond the map are on disk as they are, until a larger map includes them: the guest sees them as the
 //! overflow id, and the kernel ignores their set-uid bits. The guest must not run meanwhile. The state and the journal
-//! are in the volume's directory, so a snapshot or copy of the whole directory includes those of its own tree; both are only
-//! made of a tree without an unfinished move ([`recover`]).
+//! are in the volume's directory, so a snapshot or copy of the whole directory includes those of its own tree; both are
+//! only made of a tree without an unfinished move ([`recover`]).
 
 mod capability;
 mod foreign;
@@ -63,7 +63,7 @@ impl IdMap {
         if id < self.size { self.base + id } else { id }
     }
 
-    /// Whether a tree with one of the maps also has the other: guest ids are the same whatever their number.
+    /// Whether two maps give the same ids on disk. All maps with base 0 do, whatever their size.
     fn is_same(self, other: IdMap) -> bool {
         self == other || (self.base == 0 && other.base == 0)
     }
@@ -82,7 +82,7 @@ enum State {
     Moving { from: IdMap, to: IdMap },
 }
 
-/// One move of ids.
+/// One shift of ids from one map to another.
 #[derive(Debug, Clone, Copy)]
 struct Move {
     from: IdMap,
@@ -96,8 +96,8 @@ impl Move {
 }
 
 /// Moves the ids of the tree at `root` to the map (`base` 0 for guest ids), from any state, even that after a crash. If
-/// the tree has the map already, this costs one small read. The volume's directory becomes passable for the guest's root
-/// and nobody else: without an idmapped mount, LXC walks to the root with the guest's ids.
+/// the tree has the map already, this costs one small read. The volume's directory becomes passable for the guest's
+/// root and nobody else: without an idmapped mount, LXC walks to the root with the guest's ids.
 pub async fn shift(root: &Path, base: u32, size: u32) -> Result<(), Error> {
     let root = root.to_owned();
     spawn_blocking("shift ids", move || run(&root, IdMap { base, size }, &mut || Ok(()))).await?
@@ -196,8 +196,8 @@ fn run(root: &Path, target: IdMap, step: &mut dyn FnMut() -> io::Result<()>) -> 
     Ok(())
 }
 
-/// The next move on the way to `target`. One to guest ids keeps the size of the old map: members of earlier releases take
-/// no other for guest ids, and may get the tree.
+/// Returns the next shift on the way to `target`. A shift to guest ids keeps the size of the old map, because members
+/// of earlier releases, which may receive the tree, accept no other size for guest ids.
 fn plan(from: IdMap, target: IdMap) -> Move {
     let is_guest = |map: IdMap| map.base == 0;
     let through_guest = from.base != target.base && !is_guest(from) && from.overlaps(target);

@@ -10,8 +10,8 @@ use rustix::io::Errno;
 
 /// The smallest hole in a file.
 pub(crate) const PAGE: usize = 4096;
-/// Large files go to the disk in stretches of this many bytes.
-const STRETCH: u64 = 8 << 20;
+/// Writeback of large files is started in ranges of this many bytes.
+const WRITEBACK_RANGE: u64 = 8 << 20;
 static ZEROS: [u8; 16 * PAGE] = [0; 16 * PAGE];
 
 /// Unlike `Vec::resize`, this is also fast in a debug build.
@@ -25,28 +25,29 @@ pub(crate) fn is_zero(bytes: &[u8]) -> bool {
     bytes.chunks(ZEROS.len()).all(|part| part == &ZEROS[..part.len()])
 }
 
-/// Splits data for offset `at` into runs, at multiples of `grain` in the file. Returns the offset of each, its bytes, and
-/// whether these are zeros.
-pub(crate) fn runs(mut at: u64, mut data: &[u8], grain: usize) -> impl Iterator<Item = (u64, &[u8], bool)> {
+/// Splits data for offset `at` into runs, at multiples of `granularity` in the file. Returns the offset of each, its
+/// bytes, and whether these are zeros.
+pub(crate) fn runs(mut at: u64, mut data: &[u8], granularity: usize) -> impl Iterator<Item = (u64, &[u8], bool)> {
     std::iter::from_fn(move || {
-        let (first, rest) = data.split_at(data.len().min(grain - (at % grain as u64) as usize));
+        let (first, rest) = data.split_at(data.len().min(granularity - (at % granularity as u64) as usize));
         let zeros = is_zero(first);
-        let more: usize = rest.chunks(grain).take_while(|part| is_zero(part) == zeros).map(<[u8]>::len).sum();
+        let more: usize = rest.chunks(granularity).take_while(|part| is_zero(part) == zeros).map(<[u8]>::len).sum();
         let start = at;
         let (run, rest) = data.split_at(first.len() + more);
-        (at, data) = (at.saturating_add(run.len() as u64), rest);
+        at = at.saturating_add(run.len() as u64);
+        data = rest;
         (!run.is_empty()).then_some((start, run, zeros))
     })
 }
 
-/// Writes data, and starts the writeback of a stretch that this completes. The disk then works while the rest arrives, and
-/// the final sync has little to wait for.
+/// Writes data, and starts the writeback of a range that the write completes. The disk then works while the rest
+/// arrives, and the final sync has little to wait for.
 pub(crate) fn write_data(file: &File, at: u64, data: &[u8]) -> io::Result<()> {
     file.write_all_at(data, at)?;
-    let stretch = at / STRETCH;
-    if (at + data.len() as u64) / STRETCH > stretch {
-        // Only advice: the sync reports what fails.
-        let _ = fs::fadvise(file, stretch * STRETCH, NonZeroU64::new(STRETCH), Advice::DontNeed);
+    let stretch = at / WRITEBACK_RANGE;
+    if (at + data.len() as u64) / WRITEBACK_RANGE > stretch {
+        // Errors can be ignored: the final sync reports failed writes.
+        let _ = fs::fadvise(file, stretch * WRITEBACK_RANGE, NonZeroU64::new(WRITEBACK_RANGE), Advice::DontNeed);
     }
     Ok(())
 }

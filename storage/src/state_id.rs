@@ -59,7 +59,7 @@ pub(crate) fn is_in_use(state_dir: &Path) -> io::Result<bool> {
     })
 }
 
-/// Whether both paths lead to the same directory, or the second one to none.
+/// Whether `other` is the same directory as `state_dir`, or does not exist.
 fn is_same(state_dir: &Path, other: &Path) -> io::Result<bool> {
     let Some(other) = inode(other)? else { return Ok(true) };
     Ok(inode(state_dir)? == Some(other))
@@ -88,8 +88,8 @@ fn known_name(state_dir: &Path) -> io::Result<Option<KnownName>> {
     let (zpools, certain) = zpool::owners(state_dir)?;
     let dirs = dir::found(state_dir)?.into_iter().map(|(_, member)| member);
     let found: Vec<MemberName> = dirs.chain(zpools).collect();
-    // The path may have been written in two ways: the current one is preferred. A directory in use may have all its pools
-    // elsewhere.
+    // Pools may have been created under two spellings of the path: prefer the current one. A directory with a Raft log
+    // is in use even if all its pools are elsewhere.
     let typed = new_name(state_dir, &digest(state_dir))?;
     let in_use = fs::try_exists(state_dir.join("raft"))?;
     let name = match found.first() {
@@ -112,7 +112,7 @@ fn digest(state_dir: &Path) -> String {
     digest.iter().map(|byte| format!("{byte:02x}")).collect()
 }
 
-/// A unique name that begins with the directory's own, to be recognisable.
+/// Builds a unique name that begins with the directory's file name, to be recognisable.
 fn new_name(state_dir: &Path, unique: &str) -> io::Result<MemberName> {
     let base = state_dir.file_name().map_or_else(String::new, |name| name.to_string_lossy().into_owned());
     let plain: String = base.chars().filter(char::is_ascii_alphanumeric).take(20).collect();

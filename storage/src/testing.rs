@@ -59,7 +59,7 @@ pub fn archive() -> Vec<u8> {
     archive_with(b"")
 }
 
-/// The same, with another file of this content, unless that is empty.
+/// Like [`archive`], with an additional file of content `more`, unless that is empty.
 fn archive_with(more: &[u8]) -> Vec<u8> {
     let mut tar = tar::Builder::new(Vec::new());
     let metadata = b"architecture: x86_64\ncreation_date: 1700000000\nproperties:\n  os: Test\n  description: Test\n";
@@ -128,7 +128,7 @@ pub fn new_files(id: VolumeId, epoch: Epoch, size: Option<u64>) -> NewVolume {
     NewVolume::root(InstanceId(id.0), epoch, Content::Files, size)
 }
 
-/// Creates such a volume.
+/// Creates a root volume for a container.
 pub async fn make_files(
     store: &Store,
     id: VolumeId,
@@ -261,7 +261,7 @@ async fn sizes(subject: &Subject) {
         let full = std::fs::write(root.path.join("big"), snapshots::noise(24 << 20))
             .and_then(|()| std::fs::File::open(root.path.join("big"))?.sync_all());
         assert!(full.is_err(), "the limit holds");
-        // Without space for what it starts with, a volume is not made, and the error names the size.
+        // If the image does not fit, no volume is created, and the error names the size.
         let (fp, files) = &subject.image;
         ok(store.images.ensure(fp, files, &Progress::new()).await);
         let refused = self::id();

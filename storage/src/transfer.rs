@@ -1,5 +1,5 @@
-//! The states of volumes as streams, in one format for every driver. [`delta`] writes and applies the changes between two
-//! states, and [`catalog`] lists the files in stored streams.
+//! The states of volumes as streams, in one format for every driver. [`delta`] writes and applies the changes between
+//! two states, and [`catalog`] lists the files in stored streams.
 //!
 //! ```text
 //!  TreeView --compare (thread)--> blocks --channel--> connection
@@ -7,13 +7,13 @@
 //! ```
 //!
 //! A tree is sent with owners (the guest's own ids), modes with set-uid bits, times, hard links, holes, special files,
-//! [extended attributes](is_sent_xattr), `chattr` flags and Btrfs subvolumes. Files next to the root are sent too, except the
-//! stamps of the old place.
+//! [extended attributes](is_sent_xattr), `chattr` flags and Btrfs subvolumes. Files next to the root are sent too,
+//! except the stamp files.
 //!
 //! **Invariants.** A stream comes from another member but contains data from a guest, so nothing in it is trusted:
 //! [`block`] detects damage, [`record`] limits every length and name, and [`unpack`] creates entries through
-//! [`crate::confined`], in a new directory that nobody else knows. **Failure.** The build of a bad stream is dropped. A sender
-//! whose receiver has gone fails with its next block, and vice versa.
+//! [`crate::confined`], in a new directory that nobody else knows. **Failure.** The build of a bad stream is dropped. A
+//! sender whose receiver has gone fails with its next block, and vice versa.
 
 mod block;
 pub mod catalog;
@@ -26,14 +26,15 @@ use std::io;
 
 use crate::Error;
 
-/// Files next to the root that identify a volume and describe its files: they belong to one place and are never sent.
+/// Stamp files: files next to the root that identify a volume and describe its files. They are specific to one copy of
+/// the volume, and are never sent.
 pub(crate) const STAMPS: [&str; 6] =
     ["volume.json", "snapshot.json", crate::RECORD, CHECKSUMS, crate::shift::FILES[0], crate::shift::FILES[1]];
-/// The last description of the volume: see [`delta::remember`].
+/// The file that caches the volume's last description: see [`delta::remember`].
 pub(crate) const CHECKSUMS: &str = "checksums.bin";
 
-/// Whether an extended attribute is sent. Left out are those that only mean something to one file system or host, and those
-/// by which the host's security modules grant rights to programs.
+/// Whether an extended attribute is sent. Excluded are attributes that are specific to one file system or host, and
+/// attributes by which the host's security modules grant rights to programs.
 pub fn is_sent_xattr(name: &[u8]) -> bool {
     let is_reserved = name.starts_with(crate::properties::RESERVED) || name.starts_with(b"trusted.SGI_");
     is_basic_xattr(name)

@@ -15,7 +15,8 @@ use crate::shift::IdMap;
 /// The directory in a volume that becomes `/`.
 pub const ROOTFS: &str = "rootfs";
 
-/// The size for files that exceed their own. It leaves free space: a guest cannot start, nor on Btrfs delete anything, without.
+/// Returns a larger size limit for files that exceed their limit. It leaves free space, without which a guest cannot
+/// start, or on Btrfs delete anything.
 pub fn raised_size(used: u64) -> u64 {
     used.saturating_add((used / 10).max(16 << 20)).next_multiple_of(1 << 20)
 }
@@ -23,9 +24,9 @@ pub fn raised_size(used: u64) -> u64 {
 /// Owner of a volume.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum Owner {
-    /// This instance, whose root volume it is.
+    /// The root volume of this instance.
     Instance(InstanceId),
-    /// None: a user has made it, and any number of instances may use it.
+    /// A storage volume, which any number of instances may use.
     Custom,
 }
 
@@ -41,29 +42,29 @@ pub struct Initial {
 }
 
 impl Default for Initial {
-    /// That of custom volumes, as in Incus.
+    /// The defaults for storage volumes, as in Incus.
     fn default() -> Self {
         Initial { uid: 0, gid: 0, mode: 0o711 }
     }
 }
 
-/// What the size of a volume means to its pool. Only ZFS has this choice: for all others it is the default.
+/// How a pool accounts for the size of a volume. Only ZFS offers a choice: all other pools use the default.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Accounting {
-    /// Whether snapshots count towards the limit of files. What the volume shares with its image does not, then.
+    /// Whether snapshots count towards the limit of files. If so, data that the volume shares with its image does not.
     pub counts_snapshots: bool,
     /// Whether the pool reserves the whole size for the volume. Otherwise, the volume takes space as it is filled.
     pub reserves: bool,
 }
 
-/// Name of the state in a snapshot. Every copy of that state keeps it, in any pool and on any member, so that only what
-/// has changed since then has to be sent.
+/// Identifies the state in a snapshot. Every copy of that state keeps the guid, in any pool and on any member, so that
+/// it can serve as the base of an incremental transfer.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct Guid(pub Uuid);
 
 impl From<SnapshotId> for Guid {
-    /// The name of a state that this snapshot was the first to hold.
+    /// A new state is identified by the id of the first snapshot that holds it.
     fn from(first: SnapshotId) -> Self {
         Guid(first.0)
     }
@@ -86,35 +87,31 @@ impl FromStr for Guid {
 /// A volume to be created.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct NewVolume {
-    /// Its id.
     pub id: VolumeId,
-    /// Its owner.
     pub owner: Owner,
-    /// The epoch to be stamped on it.
+    /// The epoch to be stamped on the volume.
     pub epoch: Epoch,
-    /// Its content.
     pub content: Content,
     /// Files: the limit in bytes, [`Unsupported`](crate::Error::Unsupported) if the pool does not
     /// [limit files](crate::Volumes::limits_files). Block: the size of the disk; by default that of its origin, and at
     /// least 10 GiB unless the origin is a volume. ISO: its exact length, by default that of its origin.
     pub size: Option<u64>,
-    /// What that size means to the pool.
     pub accounting: Accounting,
-    /// For files that begin empty.
+    /// Owner and mode of the top directory, for a volume of files that begins empty.
     pub initial: Initial,
     /// Size of the blocks in which the pool stores the volume, where that can be chosen. By default the pool's.
     pub block_size: Option<u64>,
     /// Whether the volume may take the place of a complete one with a lower epoch. That one stays as it is until the
     /// new one is complete; then it is removed with its snapshots.
     pub replaces: bool,
-    /// Whether nobody uses the volume yet, so that a refresh can change it in place where a copy is expensive. If that is
-    /// interrupted, there is no volume.
+    /// Whether the volume is not in use yet, so that a refresh may change it in place if a copy is expensive. An
+    /// interrupted refresh then loses the volume.
     pub idle: bool,
-    /// Whether the volume is never used itself, and only takes on the later states of another one. Where each refresh would
-    /// leave something behind, that is done in place: then only its last snapshot is certainly complete.
+    /// Whether the volume is only a replica that receives the later states of another volume. If each refresh would
+    /// leave old data behind, states are received in place, and only the last snapshot is certain to be complete.
     pub follows: bool,
-    /// Whether its disk is attached in a form that only QEMU can open: [qcow2 layers](basalt_layers) in a `dir` pool, or
-    /// the description of an image on Ceph. A volume keeps its form when it is refreshed or restored.
+    /// Whether its disk is attached in a form that only QEMU can open: [qcow2 layers](basalt_layers) in a `dir` pool,
+    /// or the description of an image on Ceph. A volume keeps its form when it is refreshed or restored.
     pub layered: bool,
 }
 
@@ -125,15 +122,22 @@ impl NewVolume {
         NewVolume { owner: Owner::Instance(instance), initial, ..Self::custom(instance.into(), epoch, content, size) }
     }
 
-    /// A volume that a user makes.
+    /// A storage volume.
     pub fn custom(id: VolumeId, epoch: Epoch, content: Content, size: Option<u64>) -> Self {
-        let owner = Owner::Custom;
-        let (accounting, initial, block_size) = Default::default();
-        let replaces = false;
-        let idle = false;
-        let follows = false;
-        let layered = false;
-        NewVolume { id, owner, epoch, content, size, accounting, initial, block_size, replaces, idle, follows, layered }
+        NewVolume {
+            id,
+            owner: Owner::Custom,
+            epoch,
+            content,
+            size,
+            accounting: Accounting::default(),
+            initial: Initial::default(),
+            block_size: None,
+            replaces: false,
+            idle: false,
+            follows: false,
+            layered: false,
+        }
     }
 }
 
@@ -149,9 +153,7 @@ pub enum Origin<'a> {
 /// A volume as found on the host.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct FoundVolume {
-    /// Its id.
     pub id: VolumeId,
-    /// Its owner.
     pub owner: Owner,
     /// The epoch stamped on it; `Epoch(0)` for an incomplete volume without a stamp.
     pub epoch: Epoch,
@@ -200,7 +202,8 @@ impl Attached {
 /// A directory that is ready to become `/`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Root {
-    /// The directory that becomes `/`. Its parent is the volume's own directory, which the agent may keep small files in.
+    /// The directory that becomes `/`. Its parent is the volume's own directory, which the agent may keep small files
+    /// in.
     pub path: PathBuf,
     /// Whether the file system can be mounted with an id map. If not, the tree must be [shifted](crate::shift::shift).
     pub idmap_mounts: bool,
@@ -241,7 +244,8 @@ impl TreeView {
         TreeView { volume, map, device: None, begun: None, changed_blocks: None, _lease: lease }
     }
 
-    /// For drivers whose snapshots share their files with the volume: a view of a snapshot that was begun in this second.
+    /// For drivers whose snapshots share their files with the volume: sets the second in which the snapshot was
+    /// started.
     #[must_use]
     pub fn begun_at(self, second: Option<i64>) -> Self {
         TreeView { begun: second, ..self }
@@ -263,7 +267,7 @@ impl TreeView {
         self.changed_blocks.as_ref()
     }
 
-    /// A view of a volume that is attached, with the guest's own ids. The caller makes sure that it stays there.
+    /// A view of an attached volume that has the guest's own ids. The caller must keep the volume attached.
     pub fn of(attached: &Attached) -> Self {
         let view = TreeView::new(attached.volume().to_owned(), None, None);
         match attached {
@@ -272,8 +276,8 @@ impl TreeView {
         }
     }
 
-    /// The volume's own directory: its root, with files from the image (`metadata.yaml`, `templates`) and small files of ours
-    /// next to it. Its disk may be there or [elsewhere](crate::disk_of).
+    /// The volume's own directory: its root, with files from the image (`metadata.yaml`, `templates`) and small files
+    /// of ours next to it. Its disk may be there or [elsewhere](crate::disk_of).
     pub fn volume(&self) -> &Path {
         &self.volume
     }
@@ -288,8 +292,8 @@ impl TreeView {
         self.device.as_deref()
     }
 
-    /// For a snapshot: the second since 1970 in which it was begun. A snapshot can have the time of a change without its
-    /// data if both came while it was being taken, so later times in it prove nothing. `None` if it is not known.
+    /// For a snapshot: when it was started, in seconds since the Unix epoch, if known. A snapshot can contain the ctime
+    /// of a concurrent change without its data, so later ctimes in it are unreliable.
     pub(crate) fn begun(&self) -> Option<i64> {
         self.begun
     }

@@ -19,13 +19,14 @@
 //! Data is never copied here. The newest snapshot is restored by `rollback`. Any other is restored by making the volume
 //! a clone of it, while the old dataset stays as a branch with all its snapshots. A copy is a clone, and so is each
 //! snapshot that is copied along (a branch of the new volume). A snapshot that is removed while clones need it is
-//! renamed to `@kept-*`, and destroyed with the last of them. zfs-fuse has no `.zfs` directory, so snapshots are also read
-//! through clones. So is a volume that is sent in its current state: the receiver gets the state of one moment,
+//! renamed to `@kept-*`, and destroyed with the last of them. zfs-fuse has no `.zfs` directory, so snapshots are also
+//! read through clones. So is a volume that is sent in its current state: the receiver gets the state of one moment,
 //! whatever is written meanwhile.
 //!
 //! `<root>` is a zpool of our own on a sparse file (the default) or on a given file or block device, or an existing
-//! dataset. Volumes are `canmount=noauto`, have their mount point below the pool's directory, and are mounted on demand.
-//! Our zpools are in no cache file: after a reboot they are imported when the pool is opened, and by nothing else.
+//! dataset. Volumes are `canmount=noauto`, have their mount point below the pool's directory, and are mounted on
+//! demand. Our zpools are in no cache file: after a reboot they are imported when the pool is opened, and by nothing
+//! else.
 //!
 //! Only commands and options that zfs-fuse 0.7 (2011) also supports are used, except in [`zvol`] and [`native`], which
 //! it does not support; [`Flavour`] covers the other differences. [`argv`] and [`parse`] are pure.
@@ -80,7 +81,7 @@ pub(crate) async fn open(
     Ok(Store { native, ..Store::new(driver) })
 }
 
-/// A pool on ZFS. See the module's head for the layout. Clones are the same pool.
+/// A pool on ZFS. The module documentation describes the layout. Clones share the same state.
 #[derive(Debug, Clone)]
 pub(crate) struct ZfsStore {
     zfs: Zfs,
@@ -89,9 +90,9 @@ pub(crate) struct ZfsStore {
     origins: Arc<RwLock<()>>,
     /// Volumes with an unfinished change of an earlier call.
     unfinished: Arc<std::sync::Mutex<BTreeSet<VolumeId>>>,
-    /// Locked while another dataset becomes a volume.
+    /// Held while a volume's dataset is exchanged for another one.
     exchanging: Arc<Mutex<()>>,
-    /// Views that are no longer read.
+    /// Datasets of views that are no longer used and can be destroyed.
     released: Arc<std::sync::Mutex<Vec<Dataset>>>,
     /// Only one image is unpacked at a time; others can be cloned meanwhile.
     unpacking: Arc<Mutex<()>>,

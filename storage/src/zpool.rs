@@ -25,8 +25,8 @@ pub(crate) fn in_files(state_dir: &Path) -> io::Result<Vec<PoolName>> {
     Ok(found)
 }
 
-/// Names of the members under which the zpools in or linked from a state directory were created, and whether all could be
-/// read: a broken disk must not prevent the use of the other pools.
+/// Names of the members under which the zpools in or linked from a state directory were created, and whether all could
+/// be read: a broken disk must not prevent the use of the other pools.
 pub(crate) fn owners(state_dir: &Path) -> io::Result<(Vec<MemberName>, bool)> {
     let disks = match fs::read_dir(state_dir.join("disks")) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok((Vec::new(), true)),

@@ -23,7 +23,7 @@ use basalt_model::{Epoch, MemberName, PoolName, VolumeId};
 use basalt_runtime::HostRunner;
 use basalt_storage::fake::FakeStore;
 use basalt_storage::testing::{self, Subject, make_files, open_root};
-use basalt_storage::{ErrorKind, Origin, StorageHost, Store, left_pools, open_pool, remove_pool, take_pool};
+use basalt_storage::{ErrorKind, Origin, StorageHost, Store, open_pool, pools_in_state_dir, remove_pool, take_pool};
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 
@@ -179,8 +179,8 @@ async fn a_pool_has_one_owner_and_gets_another_when_that_has_gone() {
     assert_eq!(open_pool(&first, &name, kind, &config).await.unwrap_err().kind(), ErrorKind::Invalid);
 
     open_pool(&first, &pool("near"), kind, &BTreeMap::new()).await.unwrap();
-    assert_eq!(left_pools(&first.state_dir).unwrap(), [(pool("near"), kind)]);
-    assert_eq!(left_pools(&other.state_dir).unwrap(), []);
+    assert_eq!(pools_in_state_dir(&first.state_dir).unwrap(), [(pool("near"), kind)]);
+    assert_eq!(pools_in_state_dir(&other.state_dir).unwrap(), []);
 }
 
 /// The disk of a pool is not mounted: nothing is made in place of what it holds.

@@ -6,8 +6,8 @@
 //!                                                                                 '--> warnings     '-- other members
 //! ```
 //!
-//! **Purpose.** Says who did what, and what the cluster did by itself. `basalt_api` describes each request; this crate
-//! stores the records, and selects those that a reader may see.
+//! **Purpose.** Records the actions of callers and the automatic actions of the cluster. `basalt_api` describes each
+//! request; this crate stores the records, and selects those that a reader may see.
 //!
 //! **Invariants.** Recording never waits for the disk, and takes bounded memory. A sequence number is never used twice.
 //! Records contain no bodies, values or queries.

@@ -25,15 +25,15 @@ use crate::segments::{Records, Writer};
 use crate::warnings::{self, Health};
 
 /// Longest time between two writes.
-const PERIOD: Duration = Duration::from_secs(1);
+const WRITE_INTERVAL: Duration = Duration::from_secs(1);
 /// Time over which refusals are summed.
-const MINUTE: Duration = Duration::from_secs(60);
+const SUMMARY_INTERVAL: Duration = Duration::from_secs(60);
 /// Most records in the queue. The writer holds as many again.
-const QUEUE: usize = 16_384;
+const MAX_QUEUED_RECORDS: usize = 16_384;
 /// Number of records that start a write before it is due. A burst would otherwise fill the queue within one period.
-const BATCH: usize = 1024;
+const BATCH_SIZE: usize = 1024;
 /// Most scans at a time, each of which occupies a thread.
-const READERS: usize = 2;
+const MAX_READERS: usize = 2;
 
 #[derive(Debug, Default)]
 struct Queue {
@@ -43,14 +43,14 @@ struct Queue {
 }
 
 impl Queue {
-    /// Returns whether the record has completed the first batch.
+    /// Queues a record, or counts it as lost. Returns true if the queue has just reached `BATCH_SIZE` records.
     fn push(&mut self, me: NodeId, record: Record) -> bool {
-        if self.records.len() < QUEUE {
+        if self.records.len() < MAX_QUEUED_RECORDS {
             self.records.push_back((me, record));
         } else {
             self.lost += 1;
         }
-        self.records.len() == BATCH
+        self.records.len() == BATCH_SIZE
     }
 }
 
@@ -76,7 +76,7 @@ impl Log {
             tasks: tasks.clone(),
             writer: Mutex::new(Writer::new(directory.clone())),
             directory,
-            readers: Arc::new(Semaphore::new(READERS)),
+            readers: Arc::new(Semaphore::new(MAX_READERS)),
             operations: Mutex::default(),
             refusals: Mutex::default(),
             rate: Mutex::default(),
@@ -85,8 +85,8 @@ impl Log {
         });
         let (health, reported) = watch::channel(Health::default());
         tasks.spawner.spawn_to_end("audit log", log.clone().run(health));
-        tasks.spawner.spawn("audit events", follow(log.clone(), tasks.events.subscribe(false)));
-        tasks.spawner.spawn("audit traces", follow_traces(log.clone(), tasks.events.traces()));
+        tasks.spawner.spawn("audit events", record_events(log.clone(), tasks.events.subscribe(false)));
+        tasks.spawner.spawn("audit traces", record_traces(log.clone(), tasks.events.traces()));
         tasks.spawner.spawn("audit warnings", warnings::run(tasks.clone(), reported));
         log
     }
@@ -116,7 +116,7 @@ impl Log {
         let me = self.tasks.cluster.standing().me;
         let quota = quota::refused_by(&record);
         for record in std::iter::once(record).chain(quota) {
-            let record = complete(record, &view, me);
+            let record = with_common_fields(record, &view, me);
             if lock(&self.queue).push(me, record) {
                 self.has_batch.notify_one();
             }
@@ -124,9 +124,9 @@ impl Log {
     }
 
     async fn run(self: Arc<Self>, health: watch::Sender<Health>) {
-        let mut ticks = tokio::time::interval_at(Instant::now() + PERIOD, PERIOD);
+        let mut ticks = tokio::time::interval_at(Instant::now() + WRITE_INTERVAL, WRITE_INTERVAL);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
-        let mut summed = Instant::now();
+        let mut last_summary = Instant::now();
         let mut traffic = quota::Traffic::default();
         loop {
             // All arms are cancel-safe.
@@ -138,18 +138,22 @@ impl Log {
             }
             let is_known = |id: &str| id.parse().is_ok_and(|id| self.tasks.operations.get(id).is_some());
             let mut due = lock(&self.operations).expired(std::time::Instant::now(), is_known);
-            if summed.elapsed() >= MINUTE {
-                summed = Instant::now();
+            if last_summary.elapsed() >= SUMMARY_INTERVAL {
+                last_summary = Instant::now();
                 due.extend(lock(&self.refusals).sums());
             }
             let standing = self.tasks.cluster.standing();
             if !standing.stale {
-                // All members look, so that a new leader repeats nothing.
-                let reached = traffic.look(&self.tasks.view());
-                due.extend(reached.into_iter().filter(|_| standing.leader == Some(standing.me)));
+                // Every member tracks the traffic limits, so that a new leader does not record them again.
+                let reached = traffic.newly_exceeded(&self.tasks.view());
+                if standing.leader == Some(standing.me) {
+                    due.extend(reached);
+                }
             }
             let now = self.save(due).await;
-            if let Some(error) = now.failure.as_ref().filter(|_| health.borrow().failure.is_none()) {
+            if let Some(error) = &now.failure
+                && health.borrow().failure.is_none()
+            {
                 tracing::error!(error, "cannot write the audit log");
             }
             health.send_replace(now);
@@ -157,7 +161,7 @@ impl Log {
         self.close().await;
     }
 
-    /// Writes all that is still in memory. Requests that outlast the shutdown signal need another call.
+    /// Writes all records that are still in memory. Call it again after requests that outlast the shutdown signal.
     pub async fn close(self: &Arc<Self>) {
         let mut due = lock(&self.operations).remaining();
         due.extend(lock(&self.refusals).sums());
@@ -190,14 +194,14 @@ impl Log {
         writer.unwritten = records;
         if lost > 0 {
             let lost = Record { kind: Kind::Cluster, action: "records-lost".into(), count: lost, ..Record::default() };
-            writer.unwritten.push_back((standing.me, complete(lost, &view, standing.me)));
+            writer.unwritten.push_back((standing.me, with_common_fields(lost, &view, standing.me)));
         }
         writer.write()
     }
 }
 
 /// Records the events of this member.
-async fn follow(log: Arc<Log>, mut received: Receiver<Arc<Published>>) {
+async fn record_events(log: Arc<Log>, mut received: Receiver<Arc<Published>>) {
     loop {
         let event = match received.recv().await {
             Ok(event) => event,
@@ -218,8 +222,8 @@ async fn follow(log: Arc<Log>, mut received: Receiver<Arc<Published>>) {
     }
 }
 
-/// Records what requests do to other objects than those at their paths.
-async fn follow_traces(log: Arc<Log>, mut received: Receiver<Arc<Trace>>) {
+/// Records the side effects of requests on objects other than the one in the request path.
+async fn record_traces(log: Arc<Log>, mut received: Receiver<Arc<Trace>>) {
     loop {
         match received.recv().await {
             Ok(trace) => log.append(events::traced(&trace, &log.tasks.view())),
@@ -230,7 +234,7 @@ async fn follow_traces(log: Arc<Log>, mut received: Receiver<Arc<Trace>>) {
 }
 
 /// Adds the fields that all records have.
-fn complete(mut record: Record, state: &ClusterState, me: NodeId) -> Record {
+fn with_common_fields(mut record: Record, state: &ClusterState, me: NodeId) -> Record {
     let project = ProjectName::new(record.project.as_str()).ok().and_then(|name| state.projects.get(&name));
     if record.project_created_at.is_empty() {
         record.project_created_at = project.map(|project| clock::text(project.created_at)).unwrap_or_default();
@@ -250,8 +254,9 @@ mod tests {
     #[test]
     fn a_full_queue_counts_what_it_drops() {
         let mut queue = Queue::default();
-        let wakes: Vec<usize> = (1..=QUEUE + 3).filter(|_| queue.push(NodeId(1), Record::default())).collect();
-        assert_eq!(wakes, [BATCH], "a writer that fails is not woken by each record");
-        assert_eq!((queue.records.len(), queue.lost), (QUEUE, 3));
+        let wakes: Vec<usize> =
+            (1..=MAX_QUEUED_RECORDS + 3).filter(|_| queue.push(NodeId(1), Record::default())).collect();
+        assert_eq!(wakes, [BATCH_SIZE], "a writer that fails is not woken by each record");
+        assert_eq!((queue.records.len(), queue.lost), (MAX_QUEUED_RECORDS, 3));
     }
 }

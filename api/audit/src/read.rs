@@ -1,4 +1,5 @@
-//! Reads pages of records: each member scans its own files, and the one that was asked merges the results.
+//! Reads pages of records: each member scans its own files, and the member that received the request merges the
+//! results.
 
 mod merge;
 mod query;
@@ -17,10 +18,10 @@ pub use query::{Query, Reader};
 
 use crate::Log;
 
-/// Time after which a member returns what it has found so far. Others wait twice as long for it.
-const BUDGET: Duration = Duration::from_millis(1500);
+/// Time after which a member returns the records found so far. Other members wait twice as long for its response.
+const SCAN_BUDGET: Duration = Duration::from_millis(1500);
 /// Time after which the disk counts as not responding.
-const DEADLINE: Duration = Duration::from_secs(5);
+const SCAN_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// A place in a member's log.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -41,13 +42,10 @@ pub struct Part {
 }
 
 impl Log {
-    /// Returns this member's records from where `cursor` points, including those that were just queued.
-    ///
-    /// # Errors
-    /// The files cannot be read.
+    /// Returns this member's records from the position in `cursor`, including those that were just queued.
     pub async fn read(self: &Arc<Self>, query: Query, cursor: &Cursor) -> Result<Part, Error> {
         let log = self.clone();
-        let until = Instant::now() + BUDGET;
+        let until = Instant::now() + SCAN_BUDGET;
         let before = cursor.of(self.tasks.cluster.standing().me);
         let scanned = async {
             let turn = self.readers.clone().acquire_owned().await;
@@ -59,7 +57,7 @@ impl Log {
             });
             scan.await?
         };
-        let scanned = tokio::time::timeout(DEADLINE, scanned).await.unwrap_or_else(|late| Err(late.into()));
+        let scanned = tokio::time::timeout(SCAN_TIMEOUT, scanned).await.unwrap_or_else(|late| Err(late.into()));
         scanned.map_err(|error| Error::Unavailable(format!("its audit log cannot be read: {error}")))
     }
 }

@@ -1,4 +1,4 @@
-//! What recording a request takes besides the log itself.
+//! Helpers for recording a request: caller, changed keys, rate limit, and removal of values from errors.
 
 pub mod caller;
 pub mod changes;

@@ -14,13 +14,13 @@ use basalt_model::{NodeId, Timestamp};
 use basalt_port::clock;
 use basalt_types::audit::Record;
 
-/// Size of the largest segment, in bytes. Logs with less than `PARTS` of these have smaller ones.
-const SEGMENT: u64 = 16 << 20;
-const PARTS: u64 = 16;
+/// Size of the largest segment, in bytes. Logs with less than `MIN_SEGMENTS` of these have smaller ones.
+const MAX_SEGMENT_BYTES: u64 = 16 << 20;
+const MIN_SEGMENTS: u64 = 16;
 /// Size of the smallest log, in bytes.
-const SMALLEST: u64 = 1 << 20;
+const MIN_LOG_BYTES: u64 = 1 << 20;
 
-/// Records to write, each with the number that this member had at the time.
+/// Records to write, each with the id that this member had when the record was queued.
 pub(crate) type Records = VecDeque<(NodeId, Record)>;
 
 #[derive(Debug)]
@@ -51,7 +51,7 @@ pub(crate) fn list(directory: &Path) -> io::Result<Vec<Segment>> {
     Ok(segments)
 }
 
-/// A file that does not exist is no error: the writer or an administrator may have deleted it.
+/// Maps `NotFound` to `None`: the writer or an administrator may have deleted the file.
 pub(crate) fn if_present<T>(result: io::Result<T>) -> io::Result<Option<T>> {
     match result {
         Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
@@ -61,7 +61,7 @@ pub(crate) fn if_present<T>(result: io::Result<T>) -> io::Result<Option<T>> {
 
 /// The segment that is being written.
 #[derive(Debug)]
-struct Open {
+struct OpenSegment {
     file: File,
     start: u64,
     /// Bytes of the records that were written completely. A failed write is repeated from here, with the same bytes.
@@ -74,7 +74,7 @@ struct Open {
 #[derive(Debug)]
 pub(crate) struct Writer {
     directory: PathBuf,
-    open: Option<Open>,
+    open: Option<OpenSegment>,
     /// Lowest start of the next segment, even if all files are gone.
     next: u64,
     /// Limit on all segments, in bytes; 0 until it is known.
@@ -91,27 +91,27 @@ impl Writer {
         Writer { directory, open: None, next: 0, size: 0, is_pruned: false, full_since: None, unwritten }
     }
 
-    /// Sets the limit. One from a state that may be outdated, as after a restart, must not delete anything.
+    /// Sets the size limit. A limit from a possibly outdated state, as after a restart, never causes a deletion.
     pub(crate) fn resize(&mut self, configured: u64, is_current: bool) -> io::Result<()> {
         let floor = match self.size {
             _ if is_current => 0,
-            0 => list(&self.directory)?.iter().map(|segment| segment.len).sum::<u64>() + SEGMENT,
+            0 => list(&self.directory)?.iter().map(|segment| segment.len).sum::<u64>() + MAX_SEGMENT_BYTES,
             known => known,
         };
-        let size = configured.max(floor).max(SMALLEST);
+        let size = configured.max(floor).max(MIN_LOG_BYTES);
         self.is_pruned &= size == self.size;
         self.size = size;
         Ok(())
     }
 
     fn segment_size(&self) -> u64 {
-        (self.size / PARTS).min(SEGMENT)
+        (self.size / MIN_SEGMENTS).min(MAX_SEGMENT_BYTES)
     }
 
-    /// Writes `unwritten`. What cannot be written stays there.
+    /// Writes the records in `unwritten`. After an error, the remaining records stay there.
     pub(crate) fn write(&mut self) -> io::Result<()> {
         loop {
-            // First, as it may free the space for the records.
+            // Prune first, as that may free the disk space for the records.
             self.prune()?;
             if self.unwritten.is_empty() {
                 return Ok(());
@@ -155,14 +155,15 @@ impl Writer {
         if !self.directory.is_dir() {
             DirBuilder::new().mode(0o700).create(&self.directory)?;
         }
-        // Beyond all numbers that the last segment can have used, as a power failure may have shortened it. The clock
-        // keeps them unique if the whole directory was lost.
-        let after = list(&self.directory)?.last().map_or(0, |last| last.start.saturating_add(SEGMENT));
+        // Start beyond all sequence numbers that the last segment can have used, as a power failure may have truncated
+        // it. The clock keeps the numbers unique if the whole directory was lost.
+        let after = list(&self.directory)?.last().map_or(0, |last| last.start.saturating_add(MAX_SEGMENT_BYTES));
         let start = clock::now().0.max(after).max(self.next);
         let path = self.directory.join(format!("{start:020}.jsonl"));
         let file = OpenOptions::new().write(true).create_new(true).mode(0o600).open(path)?;
-        self.open = Some(Open { file, start, len: 0, synced: None });
-        (self.next, self.is_pruned) = (start.saturating_add(SEGMENT), false);
+        self.open = Some(OpenSegment { file, start, len: 0, synced: None });
+        self.next = start.saturating_add(MAX_SEGMENT_BYTES);
+        self.is_pruned = false;
         Ok(())
     }
 
@@ -183,7 +184,7 @@ impl Writer {
             return Ok(());
         }
         let mut closed = VecDeque::from(list(&self.directory)?);
-        // The open one, or the one that the next start must exceed.
+        // Never delete the last segment: it is open, or it determines the start of the next one.
         let last = closed.pop_back();
         let is_open = |segment: &Segment| self.open.as_ref().is_some_and(|open| open.start == segment.start);
         let mut used: u64 = closed.iter().chain(last.iter().filter(|last| !is_open(last))).map(|s| s.len).sum();
@@ -194,7 +195,7 @@ impl Writer {
             used -= oldest.len;
         }
         let is_full = used + 2 * self.segment_size() > self.size;
-        self.full_since = closed.front().filter(|_| is_full).map(|oldest| Timestamp(oldest.start));
+        self.full_since = if is_full { closed.front().map(|oldest| Timestamp(oldest.start)) } else { None };
         self.is_pruned = true;
         Ok(())
     }

@@ -11,7 +11,7 @@ use basalt_service::TaskContext;
 use tokio::sync::watch;
 
 /// Number of days that a full log should cover.
-const DAYS: u64 = 30;
+const RETENTION_DAYS: u64 = 30;
 
 /// Result of the last write.
 #[derive(Debug, Clone, Default)]
@@ -46,9 +46,12 @@ fn problems(health: &Health, now: Timestamp) -> Vec<(Kind, String)> {
         let why = format!("The audit log cannot be written: {error}. Check the disk of the state directory");
         (Kind::AuditFailure, why)
     });
-    let retention = health.full_since.filter(|oldest| oldest.plus_secs(DAYS * 24 * 3600) > now).map(|_| {
+    let retention = health.full_since.filter(|oldest| oldest.plus_secs(RETENTION_DAYS * 24 * 3600) > now).map(|_| {
         let key = keys::cluster::AUDIT_SIZE.name();
-        (Kind::AuditRetention, format!("The audit log is full, and covers less than {DAYS} days: raise {key}"))
+        (
+            Kind::AuditRetention,
+            format!("The audit log is full, and covers less than {RETENTION_DAYS} days: raise {key}"),
+        )
     });
     failure.into_iter().chain(retention).collect()
 }

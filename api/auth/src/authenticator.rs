@@ -1,4 +1,4 @@
-//! What one member keeps in memory to authenticate callers.
+//! Per-member authentication state: the password hasher, login delays, and logins that are kept only in memory.
 
 pub(crate) mod delay;
 pub(crate) mod password;
@@ -21,14 +21,15 @@ use password::Hasher;
 pub struct Authenticator {
     pub(crate) hasher: Hasher,
     pub(crate) delays: Delays,
-    /// Links that were made on the unix socket while the cluster could not store them, and their logins.
+    /// Login links that were created on the unix socket while the cluster had no quorum, and the logins started with
+    /// them.
     memory: Mutex<Memory>,
 }
 
 #[derive(Debug, Default)]
 struct Memory {
     access: Access,
-    /// Streams of a login end when its entry is dropped.
+    /// Dropping an entry ends the open streams of its login.
     watched: BTreeMap<LoginId, watch::Sender<()>>,
 }
 

@@ -23,7 +23,7 @@ fn tag(group: &Group) -> String {
 fn show(call: &Call, name: &AuthGroupName, group: &Group) -> wire::Group {
     let access = &call.view.access;
     let mut identities = BTreeMap::<String, Vec<String>>::new();
-    for member in access.identities.values().filter(|i| i.groups.contains(name) && reach::sees(call, &i.id)) {
+    for member in access.identities.values().filter(|i| i.groups.contains(name) && reach::may_see(call, &i.id)) {
         identities.entry(member.id.method.as_str().into()).or_default().push(member.id.id.clone());
     }
     let inspects = call.who.rights.on_server(Need::Inspect);
@@ -38,20 +38,22 @@ fn show(call: &Call, name: &AuthGroupName, group: &Group) -> wire::Group {
 }
 
 /// Returns the groups that the caller may see: those that it may inspect or manage, and its own.
-fn visible(call: &Call) -> impl Iterator<Item = (&AuthGroupName, &Group)> {
+fn visible_groups(call: &Call) -> impl Iterator<Item = (&AuthGroupName, &Group)> {
     let own = call.who.id().map(|id| call.view.access.groups_of(&id)).unwrap_or_default();
     let groups = call.view.access.groups.iter();
-    groups.filter(move |(name, group)| own.contains(*name) || reach::inspects(call, &group.permissions))
+    groups.filter(move |(name, group)| own.contains(*name) || reach::may_inspect(call, &group.permissions))
 }
 
 fn find<'a>(call: &'a Call, text: &str) -> Result<(&'a AuthGroupName, &'a Group), Error> {
-    visible(call).find(|(name, _)| name.as_str() == text).ok_or_else(|| Error::NotFound(format!("Group {text:?}")))
+    visible_groups(call)
+        .find(|(name, _)| name.as_str() == text)
+        .ok_or_else(|| Error::NotFound(format!("Group {text:?}")))
 }
 
 /// Finds a group that the caller may change.
-fn managed<'a>(call: &'a Call, text: &str) -> Result<(&'a AuthGroupName, &'a Group), Error> {
+fn find_manageable<'a>(call: &'a Call, text: &str) -> Result<(&'a AuthGroupName, &'a Group), Error> {
     let (name, group) = find(call, text)?;
-    if !reach::grants(call, &group.permissions) {
+    if !reach::may_grant(call, &group.permissions) {
         return Err(Error::Forbidden(format!("group {name} reaches beyond restricted projects: ask an administrator")));
     }
     Ok((name, group))
@@ -62,7 +64,7 @@ fn parse(call: &Call, given: &[wire::Permission]) -> Result<BTreeSet<Permission>
 }
 
 pub async fn list(call: Call) -> Listed<wire::Group> {
-    Ok(visible(&call).map(|(name, group)| (url(name), show(&call, name, group))).collect())
+    Ok(visible_groups(&call).map(|(name, group)| (url(name), show(&call, name, group))).collect())
 }
 
 pub async fn get(call: Call, name: String) -> Shown<wire::Group> {
@@ -77,23 +79,25 @@ pub async fn create(call: Call, body: wire::Group) -> Outcome {
     let location = url(&name);
     let add = AccessCommand::PutGroup { name, expect: Expect::Absent, description, permissions };
     call.propose(Command::Access(add)).await?;
-    call.happened("auth-group-created", location.clone(), None);
+    call.publish_event("auth-group-created", location.clone(), None);
     outcome::created(&location)
 }
 
 pub async fn put(call: Call, name: String, body: wire::GroupPut) -> Outcome {
-    update(&call, managed(&call, &name)?, body.description, parse(&call, &body.permissions)?).await
+    let (name, group) = find_manageable(&call, &name)?;
+    update(&call, name, group, body.description, parse(&call, &body.permissions)?).await
 }
 
 pub async fn patch(call: Call, name: String, body: wire::GroupPut) -> Outcome {
-    let (name, group) = managed(&call, &name)?;
+    let (name, group) = find_manageable(&call, &name)?;
     let description = if body.description.is_empty() { group.description.clone() } else { body.description };
-    update(&call, (name, group), description, &group.permissions | &parse(&call, &body.permissions)?).await
+    update(&call, name, group, description, &group.permissions | &parse(&call, &body.permissions)?).await
 }
 
 async fn update(
     call: &Call,
-    (name, present): (&AuthGroupName, &Group),
+    name: &AuthGroupName,
+    present: &Group,
     description: String,
     permissions: BTreeSet<Permission>,
 ) -> Outcome {
@@ -102,22 +106,22 @@ async fn update(
     let expect = Expect::Present(Some(present.generation));
     call.propose(Command::Access(AccessCommand::PutGroup { name: name.clone(), expect, description, permissions }))
         .await?;
-    call.happened("auth-group-updated", url(name), None);
+    call.publish_event("auth-group-updated", url(name), None);
     outcome::done()
 }
 
 pub async fn rename(call: Call, name: String, body: Rename) -> Outcome {
-    let name = managed(&call, &name)?.0.clone();
+    let name = find_manageable(&call, &name)?.0.clone();
     let to = AuthGroupName::new(body.name).map_err(|e| Error::invalid("name", e))?;
     let location = url(&to);
     call.propose(Command::Access(AccessCommand::RenameGroup { name, to })).await?;
-    call.happened("auth-group-renamed", location.clone(), None);
+    call.publish_event("auth-group-renamed", location.clone(), None);
     outcome::created(&location)
 }
 
 pub async fn delete(call: Call, name: String) -> Outcome {
-    let name = managed(&call, &name)?.0;
+    let name = find_manageable(&call, &name)?.0;
     call.propose(Command::Access(AccessCommand::RemoveGroup(name.clone()))).await?;
-    call.happened("auth-group-deleted", url(name), None);
+    call.publish_event("auth-group-deleted", url(name), None);
     outcome::done()
 }

@@ -78,12 +78,12 @@ fn tag(shown: &wire::Identity) -> String {
 
 pub async fn list(call: Call, method: Option<Method>) -> Listed<wire::Identity> {
     let listed =
-        all(&call.view).into_iter().filter(|id| method.is_none_or(|m| m == id.method) && reach::sees(&call, id));
+        all(&call.view).into_iter().filter(|id| method.is_none_or(|m| m == id.method) && reach::may_see(&call, id));
     Ok(listed.map(|id| (url(&id), show(&call.view, &id))).collect())
 }
 
 pub async fn get(call: Call, method: Method, name: String) -> Shown<wire::Identity> {
-    let shown = show(&call.view, &reach::find_among(&call, method, &name, |id| reach::sees(&call, id))?);
+    let shown = show(&call.view, &reach::find_among(&call, method, &name, |id| reach::may_see(&call, id))?);
     let tag = tag(&shown);
     outcome::tagged(shown, &tag)
 }
@@ -115,16 +115,17 @@ pub async fn update(call: Call, method: Method, name: String, body: wire::Identi
         None => AccessCommand::AddIdentity(Box::new(Identity { disabled, ..tls::record(id, shown.name, groups) })),
     };
     call.propose(Command::Access(command)).await?;
-    call.happened("identity-updated", location, None);
+    call.publish_event("identity-updated", location, None);
     outcome::done()
 }
 
 pub async fn delete(call: Call, method: Method, name: String) -> Outcome {
-    let id = reach::find_among(&call, method, &name, |id| reach::manages(&call, id) || reach::made(&call, id))?;
+    let id =
+        reach::find_among(&call, method, &name, |id| reach::may_manage(&call, id) || reach::is_own_token(&call, id))?;
     let location = url(&id);
     let removal =
         if method == Method::Tls { tls::removal(&id)? } else { Command::Access(AccessCommand::RemoveIdentity(id)) };
     call.propose(removal).await?;
-    call.happened("identity-deleted", location, None);
+    call.publish_event("identity-deleted", location, None);
     outcome::done()
 }

@@ -16,11 +16,11 @@ use crate::authenticator::{Authenticator, Store, look_up, propose};
 use crate::token;
 
 /// Lifetimes of links, in seconds.
-const OWN: u64 = 5 * 60;
-const OF_PROVIDER: u64 = 60;
-const INVITATION: u64 = 24 * 3600;
-/// Time after which a link that is asked for on the unix socket is kept in memory instead.
-const QUORUM: Duration = Duration::from_secs(5);
+const OWN_LINK_LIFETIME: u64 = 5 * 60;
+const PROVIDER_LINK_LIFETIME: u64 = 60;
+const INVITATION_LIFETIME: u64 = 24 * 3600;
+/// Time to wait for a quorum before a link that was requested on the unix socket is stored in memory instead.
+const QUORUM_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// A link that is not stored yet.
 pub(crate) struct Draft {
@@ -31,9 +31,9 @@ pub(crate) struct Draft {
 impl Draft {
     pub(crate) fn new(identity: IdentityId, source: Source) -> Self {
         let life = match source {
-            Source::Link => OWN,
-            Source::Oidc => OF_PROVIDER,
-            Source::Password => INVITATION,
+            Source::Link => OWN_LINK_LIFETIME,
+            Source::Oidc => PROVIDER_LINK_LIFETIME,
+            Source::Password => INVITATION_LIFETIME,
         };
         let link = Link { identity, source, expires_at: clock::now().plus_secs(life), login_until: None };
         Draft { secret: random_secret(), link }
@@ -49,8 +49,8 @@ impl Draft {
 
     pub(crate) fn shown(self, call: &Call, store: Store) -> wire::Link {
         // The public name may lead to another member, which does not know a link in this one's memory.
-        let public = keys::cluster::CORE_WEB_URL.of(&call.view.config).filter(|_| store == Store::Cluster);
-        let fingerprint = pem_fingerprint(&call.view.secrets.api_certificate).filter(|_| public.is_none());
+        let public = if store == Store::Cluster { keys::cluster::CORE_WEB_URL.of(&call.view.config) } else { None };
+        let fingerprint = if public.is_none() { pem_fingerprint(&call.view.secrets.api_certificate) } else { None };
         let origin = public.unwrap_or_else(|| format!("https://{}", address::of(call)));
         wire::Link {
             url: format!("{origin}/ui/login#{}", self.secret),
@@ -73,12 +73,12 @@ pub async fn create(call: &Call, auth: &Authenticator) -> Result<wire::Link, Err
         return Ok(new.shown(call, Store::Cluster));
     }
     if call.tasks.cluster.standing().leader.is_some() {
-        match tokio::time::timeout(QUORUM, propose(call, new.add())).await {
+        match tokio::time::timeout(QUORUM_TIMEOUT, propose(call, new.add())).await {
             Ok(Ok(())) => return Ok(new.shown(call, Store::Cluster)),
             Ok(Err(Error::Unavailable(_))) | Err(_) => {}
             Ok(Err(error)) => return Err(error),
         }
-        // The first link may still be committed, and must not be the same.
+        // The proposal may still be committed, so the link in memory needs a different secret.
         new.secret = random_secret();
     }
     auth.apply(call, Store::Memory, new.add()).await?;
@@ -92,7 +92,7 @@ pub async fn for_provider(service: &Service, identity: IdentityId) -> Result<Str
     Ok(new.secret)
 }
 
-/// Says what a link is for, without spending it.
+/// Returns the purpose and identity of a link, without consuming it.
 pub async fn inspect(call: &Call, auth: &Authenticator, secret: &str) -> Result<wire::LinkInfo, Error> {
     let (_, link) = find(call, auth, &hash_secret(secret), clock::now()).await?;
     Ok(wire::LinkInfo {

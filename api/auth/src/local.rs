@@ -33,8 +33,8 @@ pub async fn create(call: Call, body: UserPost) -> Shown<Link> {
         credential: Credential::Local(Local::default()),
     };
     call.propose(Command::Access(AccessCommand::AddIdentity(Box::new(user)))).await?;
-    call.happened("identity-created", format!("/1.0/auth/identities/{id}"), None);
-    // If this step is lost, a reset repeats it.
+    call.publish_event("identity-created", format!("/1.0/auth/identities/{id}"), None);
+    // If this step fails, resetting the user creates a new invitation.
     invite(&call, id, false).await
 }
 
@@ -42,9 +42,10 @@ pub async fn create(call: Call, body: UserPost) -> Shown<Link> {
 pub async fn reset(call: Call, name: String, body: UserReset) -> Shown<Link> {
     let id = reach::find(&call, Method::Local, &name)?;
     let link = invite(&call, id.clone(), body.totp).await?;
-    // Only now can no login make another. If this fails, so does the request, and the link is never shown.
+    // Tokens are deleted after the logins have ended, so that no login can create another token. If the deletion fails,
+    // so does the request, and the link is never shown.
     delete_tokens(&call, &id).await?;
-    call.happened("identity-updated", format!("/1.0/auth/identities/{id}"), None);
+    call.publish_event("identity-updated", format!("/1.0/auth/identities/{id}"), None);
     Ok(link)
 }
 
@@ -56,7 +57,7 @@ async fn delete_tokens(call: &Call, user: &IdentityId) -> Result<(), Error> {
     for token in tokens {
         let url = format!("/1.0/auth/identities/{token}");
         match call.propose(Command::Access(AccessCommand::RemoveIdentity(token))).await {
-            Ok(_) => call.happened("identity-deleted", url, None),
+            Ok(_) => call.publish_event("identity-deleted", url, None),
             Err(Error::NotFound(_)) => {}
             Err(error) => return Err(error),
         }
@@ -78,10 +79,18 @@ pub(crate) fn credentials<'a>(view: &'a StateView, user: &IdentityId) -> Option<
     }
 }
 
-/// Returns the credentials if `password` is theirs. Takes as long without any, and gives the same answer.
-pub(crate) async fn verified(auth: &Authenticator, known: Option<&Local>, password: &str) -> Result<Local, Error> {
+/// Returns the credentials if `password` matches. For an unknown user, takes the same time and returns the same error
+/// as for a wrong password.
+pub(crate) async fn verify_password(
+    auth: &Authenticator,
+    known: Option<&Local>,
+    password: &str,
+) -> Result<Local, Error> {
     let matches = auth.hasher.verify(known.and_then(|local| local.password_hash.clone()), password).await?;
-    known.filter(|_| matches).cloned().ok_or_else(wrong_password)
+    match known {
+        Some(local) if matches => Ok(local.clone()),
+        Some(_) | None => Err(wrong_password()),
+    }
 }
 
 pub(crate) fn wrong_password() -> Error {
@@ -97,7 +106,8 @@ pub(crate) fn trial<'a>(
 ) -> Result<Trial<'a>, Error> {
     let address = source(call);
     let text = address.map(|address| address.to_string()).unwrap_or_default();
-    // Failures elsewhere must not keep a user out: an address with one of its logins has a count of its own.
+    // Failures from other addresses must not lock a user out, so an address from which the user is logged in has a
+    // separate count.
     let familiar = call.view.access.logins.open.values().any(|login| login.identity == *user && login.address == text);
     auth.delays.begin(&format!("{} {subject}", if familiar { &text } else { "" }), address, Instant::now())
 }

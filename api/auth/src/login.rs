@@ -18,7 +18,7 @@ use basalt_types::login as wire;
 use crate::authenticator::{Authenticator, Store, look_up};
 use crate::{reach, token};
 
-/// What a request shows of a login.
+/// The login credentials that a request presents.
 #[derive(Debug)]
 pub struct Presented<'a> {
     pub id: LoginId,
@@ -109,7 +109,7 @@ fn is_own(call: &Call, login: &Login) -> bool {
 pub fn list(call: &Call, auth: &Authenticator, all: bool, current: Option<LoginId>) -> Vec<(String, wire::Login)> {
     let stores = auth.stores(&call.view);
     let now = clock::now();
-    let listed = |login: &Login| is_own(call, login) || all && reach::manages(call, &login.identity);
+    let listed = |login: &Login| is_own(call, login) || all && reach::may_manage(call, &login.identity);
     let open = stores.iter().flat_map(|(_, logins)| logins.open.iter());
     let mut found: Vec<_> = open.filter(|(_, login)| now < login.expires_at && listed(login)).collect();
     found.sort_by_key(|(_, login)| login.created_at);
@@ -126,7 +126,7 @@ pub async fn end(call: &mut Call, auth: &Authenticator, id: LoginId) -> Result<(
         call.confirm().await?;
         call.who.check_again(&call.view)?;
     }
-    let reached = |(_, login): &(Store, Login)| is_own(call, login) || reach::manages(call, &login.identity);
+    let reached = |(_, login): &(Store, Login)| is_own(call, login) || reach::may_manage(call, &login.identity);
     let (store, _) = find(&call.view).filter(reached).ok_or_else(|| Error::NotFound("Login".into()))?;
     auth.apply(call, store, LoginCommand::End(id)).await
 }

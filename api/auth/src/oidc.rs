@@ -36,11 +36,11 @@ use provider::Provider;
 use settings::Settings;
 pub use settings::{challenge, configured};
 
-/// What one member has learnt from the provider.
+/// This member's cache of data from the provider.
 #[derive(Default)]
 pub struct Oidc(Mutex<Option<Arc<Caches>>>);
 
-/// Valid for one configuration.
+/// The caches for one provider configuration. They are replaced when the configuration changes.
 struct Caches {
     provider: Provider,
     tokens: Tokens,

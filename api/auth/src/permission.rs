@@ -38,7 +38,7 @@ pub(crate) fn parse(call: &Call, given: &wire::Permission) -> Result<Permission,
         )));
     };
     let permission = Permission { project, role };
-    if !reach::grants(call, [&permission]) {
+    if !reach::may_grant(call, [&permission]) {
         return Err(Error::Forbidden("only an administrator can grant a role on the server".into()));
     }
     Ok(permission)
@@ -57,13 +57,15 @@ pub fn list(call: &Call, entity_type: Option<&str>) -> Result<Vec<wire::Permissi
         Permission::roles(project.as_ref()).map(|role| Permission { project: project.clone(), role })
     });
     let mut holders = std::collections::BTreeMap::<&Permission, Vec<String>>::new();
-    for (name, group) in call.view.access.groups.iter().filter(|(_, group)| reach::inspects(call, &group.permissions)) {
+    for (name, group) in
+        call.view.access.groups.iter().filter(|(_, group)| reach::may_inspect(call, &group.permissions))
+    {
         group.permissions.iter().for_each(|permission| holders.entry(permission).or_default().push(name.to_string()));
     }
     let info = |permission: Permission| wire::PermissionInfo {
         permission: show(&permission),
         groups: holders.get(&permission).cloned().unwrap_or_default(),
     };
-    let visible = all.filter(|permission| reach::inspects(call, [permission])).map(info);
+    let visible = all.filter(|permission| reach::may_inspect(call, [permission])).map(info);
     Ok(visible.filter(|info| entity_type.is_none_or(|kind| kind == info.permission.entity_type)).collect())
 }

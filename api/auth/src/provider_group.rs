@@ -41,7 +41,7 @@ pub async fn create(call: Call, body: wire::ProviderGroup) -> Outcome {
     let groups = reach::groups(&call, &body.groups)?;
     let add = AccessCommand::PutProviderGroup { name: body.name, expect: Expect::Absent, groups };
     call.propose(Command::Access(add)).await?;
-    call.happened("identity-provider-group-created", location.clone(), None);
+    call.publish_event("identity-provider-group-created", location.clone(), None);
     outcome::created(&location)
 }
 
@@ -58,22 +58,22 @@ async fn update(call: &Call, name: String, groups: BTreeSet<AuthGroupName>) -> O
     let present = find(call, &name)?;
     call.check_tag(|| etag::of(&present.groups))?;
     let location = url(&name);
-    let expect = Expect::Present(call.bound_to(present.generation));
+    let expect = Expect::Present(call.expected_generation(present.generation));
     call.propose(Command::Access(AccessCommand::PutProviderGroup { name, expect, groups })).await?;
-    call.happened("identity-provider-group-updated", location, None);
+    call.publish_event("identity-provider-group-updated", location, None);
     outcome::done()
 }
 
 pub async fn rename(call: Call, name: String, body: Rename) -> Outcome {
     let location = url(&body.name);
     call.propose(Command::Access(AccessCommand::RenameProviderGroup { name, to: body.name })).await?;
-    call.happened("identity-provider-group-renamed", location.clone(), None);
+    call.publish_event("identity-provider-group-renamed", location.clone(), None);
     outcome::created(&location)
 }
 
 pub async fn delete(call: Call, name: String) -> Outcome {
     let location = url(&name);
     call.propose(Command::Access(AccessCommand::RemoveProviderGroup(name))).await?;
-    call.happened("identity-provider-group-deleted", location, None);
+    call.publish_event("identity-provider-group-deleted", location, None);
     outcome::done()
 }

@@ -1,5 +1,5 @@
-//! Which groups and identities a caller may manage. Nobody grants more than they have, and a project manager reaches
-//! only what is confined to restricted projects.
+//! Decides which groups and identities a caller may manage. A caller cannot grant permissions that it lacks, and a
+//! project manager can only manage groups and identities that are confined to restricted projects.
 
 use std::collections::BTreeSet;
 
@@ -8,36 +8,36 @@ use basalt_service::identity::{all, name};
 use basalt_service::{Call, Error};
 
 /// Whether the caller may grant all of these permissions, and take them away.
-pub(crate) fn grants<'a>(call: &Call, permissions: impl IntoIterator<Item = &'a Permission>) -> bool {
+pub(crate) fn may_grant<'a>(call: &Call, permissions: impl IntoIterator<Item = &'a Permission>) -> bool {
     let rights = &call.who.rights;
     let in_tenant = |p: &Permission| p.project.as_ref().is_some_and(|project| rights.may(Need::Tenancy, project));
     rights.on_server(Need::Cluster) || rights.anywhere(Need::Tenancy) && permissions.into_iter().all(in_tenant)
 }
 
 /// Whether the caller may change an identity, or replace its credentials.
-pub(crate) fn manages(call: &Call, id: &IdentityId) -> bool {
+pub(crate) fn may_manage(call: &Call, id: &IdentityId) -> bool {
     // A pending certificate without a record may be an unrestricted one.
     let known = call.view.access.identities.contains_key(id) || call.view.access.knows(id, &*call.view);
-    known && grants(call, &call.view.access.permissions(id, &*call.view))
+    known && may_grant(call, &call.view.access.permissions(id, &*call.view))
 }
 
 /// Whether the caller may see who has these permissions.
-pub(crate) fn inspects<'a>(call: &Call, permissions: impl IntoIterator<Item = &'a Permission>) -> bool {
-    call.who.rights.on_server(Need::Inspect) || grants(call, permissions)
+pub(crate) fn may_inspect<'a>(call: &Call, permissions: impl IntoIterator<Item = &'a Permission>) -> bool {
+    call.who.rights.on_server(Need::Inspect) || may_grant(call, permissions)
 }
 
 /// Whether `id` is a token that the caller made.
-pub(crate) fn made(call: &Call, id: &IdentityId) -> bool {
+pub(crate) fn is_own_token(call: &Call, id: &IdentityId) -> bool {
     let maker = call.view.access.identities.get(id).and_then(Identity::maker);
     maker.is_some_and(|maker| call.who.id().as_ref() == Some(maker))
 }
 
 /// Whether the caller may see an identity.
-pub(crate) fn sees(call: &Call, id: &IdentityId) -> bool {
+pub(crate) fn may_see(call: &Call, id: &IdentityId) -> bool {
     call.who.rights.on_server(Need::Inspect)
         || call.who.id().as_ref() == Some(id)
-        || made(call, id)
-        || manages(call, id)
+        || is_own_token(call, id)
+        || may_manage(call, id)
 }
 
 /// Returns the groups with these names, if the caller may add identities to all of them.
@@ -46,7 +46,7 @@ pub(crate) fn sees(call: &Call, id: &IdentityId) -> bool {
 /// A group does not exist, or is out of the caller's reach. The error is the same in both cases.
 pub fn groups(call: &Call, names: &[String]) -> Result<BTreeSet<AuthGroupName>, Error> {
     let reached =
-        |group: &AuthGroupName| call.view.access.groups.get(group).is_some_and(|g| grants(call, &g.permissions));
+        |group: &AuthGroupName| call.view.access.groups.get(group).is_some_and(|g| may_grant(call, &g.permissions));
     let find = |text: &String| {
         let missing = || Error::invalid("groups", format!("there is no group {text:?}: see `basalt auth group list`"));
         AuthGroupName::new(text.as_str()).ok().filter(reached).ok_or_else(missing)
@@ -59,7 +59,7 @@ pub fn groups(call: &Call, names: &[String]) -> Result<BTreeSet<AuthGroupName>, 
 /// # Errors
 /// There is none, or several have this name.
 pub fn find(call: &Call, method: Method, text: &str) -> Result<IdentityId, Error> {
-    find_among(call, method, text, |id| manages(call, id))
+    find_among(call, method, text, |id| may_manage(call, id))
 }
 
 pub(crate) fn find_among(

@@ -23,10 +23,10 @@ use crate::random::random;
 use crate::reach;
 
 const ISSUER: &str = "basalt";
-/// Lifetime by default, and the longest that others than administrators can choose, in seconds.
-const LIFE: u64 = 90 * 86_400;
-/// Longest lifetime that has a date, in seconds.
-const CENTURY: u64 = 36_500 * 86_400;
+/// Default lifetime in seconds, which is also the maximum for callers who are not administrators.
+const DEFAULT_LIFETIME: u64 = 90 * 86_400;
+/// Maximum lifetime of a token that expires, in seconds.
+const MAX_LIFETIME: u64 = 36_500 * 86_400;
 const MAX_PER_MAKER: usize = 100;
 const MAX_SUBNETS: usize = 64;
 
@@ -36,10 +36,10 @@ pub async fn create(call: Call, body: ApiTokenPost) -> Shown<ApiToken> {
     let caller = maker(&call)?;
     let groups = groups(&call, &caller, &body.groups)?;
     let expires_at = expiry(&call, &body.expiry)?;
-    // Counted from the first maker, so that tokens cannot multiply.
-    let first = makers(&call.view, &caller).last();
-    let made = |id: &&IdentityId| id.method == Method::Bearer && makers(&call.view, id).last() == first;
-    if !call.who.full() && call.view.access.identities.keys().filter(made).count() >= MAX_PER_MAKER {
+    // Tokens created by other tokens count against the original creator, so that the limit cannot be bypassed.
+    let first = creator_chain(&call.view, &caller).last();
+    let made = |id: &&IdentityId| id.method == Method::Bearer && creator_chain(&call.view, id).last() == first;
+    if !call.who.has_full_access() && call.view.access.identities.keys().filter(made).count() >= MAX_PER_MAKER {
         return Err(Error::Refused(format!("you have {MAX_PER_MAKER} tokens: delete one first")));
     }
     let id = IdentityId::new(Method::Bearer, Uuid::new_v4());
@@ -61,11 +61,12 @@ pub async fn create(call: Call, body: ApiTokenPost) -> Shown<ApiToken> {
     let credential = Credential::Bearer(bearer);
     let record = Identity { id, name: body.name, groups, disabled: false, created_at, generation, credential };
     call.propose(Command::Access(AccessCommand::AddIdentity(Box::new(record)))).await?;
-    call.happened("identity-created", url, None);
+    call.publish_event("identity-created", url, None);
     Ok((shown, None))
 }
 
-/// Returns the caller, if it may make a token or a link. These would outlast an access token of the provider.
+/// Returns the caller if it may create a token or a link. An OpenID Connect access token may not, because the new
+/// credential would outlive it.
 pub(crate) fn maker(call: &Call) -> Result<IdentityId, Error> {
     let caller = call.who.id().ok_or(Error::NotTrusted)?;
     if caller.method == Method::Oidc && call.who.seen.login.is_none() {
@@ -88,14 +89,14 @@ fn groups(call: &Call, caller: &IdentityId, names: &[String]) -> Result<BTreeSet
 
 fn expiry(call: &Call, text: &str) -> Result<Timestamp, Error> {
     let life = match text {
-        "" => Some(LIFE),
+        "" => Some(DEFAULT_LIFETIME),
         "never" => None,
         _ => Some(parse_expiry(text).map_err(|why| Error::invalid("expiry", why))?),
     };
-    if life.is_some_and(|life| !(1..=CENTURY).contains(&life)) {
+    if life.is_some_and(|life| !(1..=MAX_LIFETIME).contains(&life)) {
         return Err(Error::invalid("expiry", "must be between one second and 100 years, or `never`"));
     }
-    if life.is_none_or(|life| life > LIFE) && !call.who.rights.on_server(Need::Cluster) {
+    if life.is_none_or(|life| life > DEFAULT_LIFETIME) && !call.who.rights.on_server(Need::Cluster) {
         return Err(Error::invalid("expiry", "only an administrator can choose more than 90d"));
     }
     Ok(life.map_or(Timestamp::NEVER, |life| clock::now().plus_secs(life)))
@@ -154,8 +155,8 @@ fn bearer<'a>(view: &'a StateView, id: &IdentityId) -> Option<&'a Bearer> {
     }
 }
 
-/// Returns an identity, and then those that it descends from.
-fn makers<'a>(view: &'a StateView, id: &'a IdentityId) -> impl Iterator<Item = &'a IdentityId> {
+/// Returns an identity, followed by its creator, that identity's creator, and so on.
+fn creator_chain<'a>(view: &'a StateView, id: &'a IdentityId) -> impl Iterator<Item = &'a IdentityId> {
     std::iter::successors(Some(id), |id| bearer(view, id)?.maker.as_ref())
 }
 
@@ -163,7 +164,7 @@ fn makers<'a>(view: &'a StateView, id: &'a IdentityId) -> impl Iterator<Item = &
 pub(crate) fn check_source(view: &StateView, id: &IdentityId, address: IpAddr) -> Result<(), Error> {
     let address = address.to_canonical();
     let allows = |token: &Bearer| token.subnets.is_empty() || token.subnets.iter().any(|net| net.contains(&address));
-    if makers(view, id).filter_map(|id| bearer(view, id)).all(allows) {
+    if creator_chain(view, id).filter_map(|id| bearer(view, id)).all(allows) {
         return Ok(());
     }
     Err(Error::Forbidden(format!("this token cannot be used from {address}")))

@@ -21,11 +21,11 @@ pub(crate) struct Cli {
     pub(crate) command: Command,
 }
 
-/// What `--restricted` does with other clients.
-const RESTRICTED: &str = "`--projects NAME` restricts the client to these projects, and needs no other option";
+/// Hint for `--restricted`, an option of the LXD and Incus clients.
+const RESTRICTED_HINT: &str = "`--projects NAME` restricts the client to these projects, and needs no other option";
 
 /// Commands of LXD's and Incus's clients that have another name, meaning or options here.
-const ELSEWHERE: &[(&str, &str)] = &[
+const COMMAND_HINTS: &[(&str, &str)] = &[
     ("init", "`basalt create IMAGE [NAME]` creates an instance; `basalt init` creates a cluster"),
     ("snapshot", "`basalt snapshot create INSTANCE [NAME]` takes a snapshot"),
     ("restore", "`basalt snapshot restore INSTANCE NAME` restores an instance from a snapshot"),
@@ -36,10 +36,10 @@ const ELSEWHERE: &[(&str, &str)] = &[
     ("admin recover", "`basalt recover` finds volumes that the cluster does not know"),
     ("admin", "`basalt init` creates a cluster on this host, or joins one"),
     ("cluster enable", "`basalt init` creates a cluster; a single host is a cluster with one member"),
-    ("trust add", RESTRICTED),
-    ("trust add-certificate", RESTRICTED),
-    ("config trust add", RESTRICTED),
-    ("config trust add-certificate", RESTRICTED),
+    ("trust add", RESTRICTED_HINT),
+    ("trust add-certificate", RESTRICTED_HINT),
+    ("config trust add", RESTRICTED_HINT),
+    ("config trust add-certificate", RESTRICTED_HINT),
 ];
 
 impl Cli {
@@ -56,10 +56,10 @@ impl Cli {
             Ok(cli)
         });
         parsed.map_err(|mut error| {
-            let wrong = [ErrorKind::InvalidSubcommand, ErrorKind::UnknownArgument].contains(&error.kind());
-            let hint = elsewhere(words).filter(|_| wrong);
+            let is_unknown = [ErrorKind::InvalidSubcommand, ErrorKind::UnknownArgument].contains(&error.kind());
+            let hint = if is_unknown { command_hint(words) } else { None };
             if hint.is_some() {
-                // It would name a command that only looks similar.
+                // clap would suggest a command that only has a similar name.
                 error.remove(ContextKind::SuggestedSubcommand);
             }
             // Fails only when standard error is closed.
@@ -72,10 +72,10 @@ impl Cli {
     }
 }
 
-fn elsewhere(words: &[OsString]) -> Option<&'static str> {
+fn command_hint(words: &[OsString]) -> Option<&'static str> {
     let names = words.iter().skip(1).map(|word| word.to_string_lossy()).filter(|word| !word.starts_with('-'));
     let line = names.collect::<Vec<_>>().join(" ") + " ";
-    ELSEWHERE.iter().find(|(name, _)| line.starts_with(&format!("{name} "))).map(|(_, hint)| *hint)
+    COMMAND_HINTS.iter().find(|(name, _)| line.starts_with(&format!("{name} "))).map(|(_, hint)| *hint)
 }
 
 #[cfg(test)]
@@ -89,7 +89,7 @@ mod tests {
 
     #[test]
     fn commands_of_other_clients_lead_to_ours() {
-        let hint = |line: &str| elsewhere(&line.split(' ').map(OsString::from).collect::<Vec<_>>());
+        let hint = |line: &str| command_hint(&line.split(' ').map(OsString::from).collect::<Vec<_>>());
         assert!(hint("basalt -q snapshot c1 s1").is_some_and(|hint| hint.contains("snapshot create")));
         assert!(hint("basalt restore c1 s1").is_some_and(|hint| hint.contains("snapshot restore")));
         assert!(hint("basalt storage volume restore p v s").is_some_and(|hint| hint.contains("snapshot restore")));

@@ -4,9 +4,9 @@ use clap::ArgMatches;
 
 const USE_GROUP: &str = "an identity has the rights of its groups, so create one with `basalt auth group create GROUP \
                          --role ROLE --project PROJECT`, and name that group";
-const OMIT: &str = "it affects the whole cluster, so omit the option";
+const OMIT_OPTION: &str = "it affects the whole cluster, so omit the option";
 
-/// The first words of such commands, and the next step.
+/// The first words of each cluster-wide command, and the advice that its error message gives.
 const COMMANDS: &[(&str, &str)] = &[
     ("auth identity create", USE_GROUP),
     ("auth identity group add", USE_GROUP),
@@ -15,33 +15,33 @@ const COMMANDS: &[(&str, &str)] = &[
     ("auth token create", USE_GROUP),
     ("auth user create", USE_GROUP),
     ("web", "its link has all of your rights, so invite a user with `basalt auth user create` instead"),
-    ("auth group delete", OMIT),
-    ("auth group edit", OMIT),
-    ("auth group rename", OMIT),
-    ("auth identity", OMIT),
-    ("auth identity-provider-group", OMIT),
-    ("auth login", OMIT),
-    ("auth token", OMIT),
-    ("auth user", OMIT),
-    ("backup target", OMIT),
-    ("cluster", OMIT),
-    ("config trust edit", OMIT),
-    ("config trust remove", OMIT),
-    ("config trust revoke-token", OMIT),
-    ("init", OMIT),
-    ("recover", OMIT),
-    ("storage create", OMIT),
-    ("storage delete", OMIT),
-    ("storage edit", OMIT),
-    ("storage set", OMIT),
-    ("storage unset", OMIT),
-    ("trust edit", OMIT),
-    ("trust remove", OMIT),
-    ("trust revoke-token", OMIT),
+    ("auth group delete", OMIT_OPTION),
+    ("auth group edit", OMIT_OPTION),
+    ("auth group rename", OMIT_OPTION),
+    ("auth identity", OMIT_OPTION),
+    ("auth identity-provider-group", OMIT_OPTION),
+    ("auth login", OMIT_OPTION),
+    ("auth token", OMIT_OPTION),
+    ("auth user", OMIT_OPTION),
+    ("backup target", OMIT_OPTION),
+    ("cluster", OMIT_OPTION),
+    ("config trust edit", OMIT_OPTION),
+    ("config trust remove", OMIT_OPTION),
+    ("config trust revoke-token", OMIT_OPTION),
+    ("init", OMIT_OPTION),
+    ("recover", OMIT_OPTION),
+    ("storage create", OMIT_OPTION),
+    ("storage delete", OMIT_OPTION),
+    ("storage edit", OMIT_OPTION),
+    ("storage set", OMIT_OPTION),
+    ("storage unset", OMIT_OPTION),
+    ("trust edit", OMIT_OPTION),
+    ("trust remove", OMIT_OPTION),
+    ("trust revoke-token", OMIT_OPTION),
 ];
 
-/// The last words of commands that only read. Their result is true in every project.
-const READING: [&str; 5] = ["get", "info", "list", "list-tokens", "show"];
+/// The last words of read-only commands. They accept `--project`, because their result is the same in every project.
+const READ_ONLY_VERBS: [&str; 5] = ["get", "info", "list", "list-tokens", "show"];
 
 /// Returns the refusal of `--project`, if the command would ignore it.
 pub(crate) fn refusal(matches: &ArgMatches) -> Option<String> {
@@ -51,7 +51,7 @@ pub(crate) fn refusal(matches: &ArgMatches) -> Option<String> {
 }
 
 fn refusal_for(words: &[&str]) -> Option<String> {
-    if READING.contains(words.last()?) {
+    if READ_ONLY_VERBS.contains(words.last()?) {
         return None;
     }
     let line = words.join(" ");
@@ -100,7 +100,7 @@ mod tests {
         let accepting: Vec<&str> = USE_THE_PROJECT.split(", ").chain(NEED_NO_PROJECT.split(", ")).collect();
         let is_wrong = |line: &&String| {
             let words: Vec<&str> = line.split(' ').collect();
-            let reads = words.last().is_some_and(|word| READING.contains(word));
+            let reads = words.last().is_some_and(|word| READ_ONLY_VERBS.contains(word));
             let accepts = reads || accepting.iter().any(|start| begins_with(line, start));
             accepts == refusal_for(&words).is_some()
         };

@@ -54,12 +54,12 @@ const COMMANDS: &[(&str, Objects)] = &[
     ("profile device", DEVICE),
 ];
 
-/// Their arguments for keys.
-const ARGUMENTS: [&str; 4] = ["config", "key", "pairs", "words"];
+/// IDs of the arguments that take configuration keys.
+const KEY_ARGUMENTS: [&str; 4] = ["config", "key", "pairs", "words"];
 
 /// The command line with completion of names and configuration keys.
 pub(crate) fn command() -> Command {
-    names::added(Cli::command(), "").mut_subcommands(|command| {
+    names::add_name_completion(Cli::command(), "").mut_subcommands(|command| {
         let name = command.get_name().to_owned();
         with_keys(command, &name, None)
     })
@@ -79,7 +79,7 @@ fn with_keys(command: Command, path: &str, parent: Option<&[String]>) -> Command
     };
     let name = command.get_name().to_owned();
     command.mut_args(|argument| {
-        if ARGUMENTS.contains(&argument.get_id().as_str()) {
+        if KEY_ARGUMENTS.contains(&argument.get_id().as_str()) {
             let suffix = if takes_values(&argument) { "=" } else { "" };
             argument.add(ArgValueCompleter::new(Keys { objects: objects.clone(), command: name.clone(), suffix }))
         } else {
@@ -99,7 +99,7 @@ fn takes_values(argument: &Arg) -> bool {
 /// Completes the keys of some objects.
 struct Keys {
     objects: Vec<String>,
-    /// Name of the command that takes them.
+    /// Name of the command that takes the keys.
     command: String,
     /// `=` where a value follows.
     suffix: &'static str,
@@ -113,7 +113,7 @@ impl ValueCompleter for Keys {
             Last::Other(remote) => remote,
             Last::Name => None,
         };
-        match (ask(before, remote.as_deref(), reference::read), current.to_str()) {
+        match (query_cluster(before, remote.as_deref(), reference::read), current.to_str()) {
             (Some(all), Some(current)) => {
                 let mut found = self.candidates(&all, before, current);
                 if self.objects == SERVER && self.is_first(before) {
@@ -127,7 +127,7 @@ impl ValueCompleter for Keys {
 }
 
 impl Keys {
-    /// Whether no argument of the command stands among the words `before`, only options.
+    /// Whether the current word is the command's first positional argument, given the words `before` it.
     fn is_first(&self, before: &[String]) -> bool {
         let mut words = before.iter().map(String::as_str).skip_while(|word| *word != self.command).skip(1);
         while let Some(word) = words.next() {
@@ -167,7 +167,7 @@ impl Keys {
     }
 }
 
-/// The words that the user has typed so far. The shell gives them after two dashes.
+/// Returns the words that the user has typed so far. The shell passes them after `--`.
 fn words() -> Vec<String> {
     let all = std::env::args_os().map(|word| word.to_string_lossy().into_owned());
     all.skip_while(|word| word != "--").skip(1).collect()
@@ -179,8 +179,12 @@ fn option<'a>(words: &'a [String], name: &str) -> Option<&'a str> {
     words[at].split_once('=').map(|(_, value)| value).or_else(|| words.get(at + 1).map(String::as_str))
 }
 
-/// Asks the cluster `remote` and the project that the words name, or the default ones.
-fn ask<T>(words: &[String], remote: Option<&str>, question: impl AsyncFnOnce(&Client) -> Result<T>) -> Option<T> {
+/// Runs `request` on `remote` and the project that the words name, or on the default ones. `None` on any failure.
+fn query_cluster<T>(
+    words: &[String],
+    remote: Option<&str>,
+    request: impl AsyncFnOnce(&Client) -> Result<T>,
+) -> Option<T> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().ok()?;
     let variable = |name| std::env::var(name).ok().filter(|value| !value.is_empty());
     let remote = remote.or_else(|| option(words, "--remote"));
@@ -188,7 +192,7 @@ fn ask<T>(words: &[String], remote: Option<&str>, question: impl AsyncFnOnce(&Cl
     let client = Conf::new(&Environment::read()).connect(remote.as_deref()).ok()?;
     let project = option(words, "--project").map(str::to_owned).or_else(|| variable("BASALT_PROJECT"));
     let client = if project.is_some() { client.in_project(project.as_deref()) } else { client };
-    runtime.block_on(async { tokio::time::timeout(DEADLINE, question(&client)).await }).ok()?.ok()
+    runtime.block_on(async { tokio::time::timeout(DEADLINE, request(&client)).await }).ok()?.ok()
 }
 
 #[cfg(test)]

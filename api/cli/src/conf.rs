@@ -91,11 +91,11 @@ pub(crate) struct Remotes {
 
 impl Remotes {
     /// Whether there is a remote of this name.
-    pub(crate) fn know(&self, name: &str) -> bool {
+    pub(crate) fn contains(&self, name: &str) -> bool {
         name == LOCAL || self.remotes.contains_key(name) || builtin(name).is_some()
     }
 
-    /// Names of the clusters, and with `image_servers` also of those.
+    /// Returns the names of the clusters, and optionally of the image servers.
     pub(crate) fn names(&self, image_servers: bool) -> Vec<&str> {
         let own = self.remotes.iter().filter(|(_, remote)| image_servers || remote.protocol.is_none());
         let builtin = BUILTIN.iter().filter(|(name, _)| image_servers && !self.remotes.contains_key(*name));
@@ -115,7 +115,7 @@ pub(crate) struct Conf {
     directory: Option<PathBuf>,
     socket: PathBuf,
     observer: Option<Arc<dyn Observer>>,
-    /// From the environment. It is sent only to the chosen remote, although a command may use several.
+    /// The token from `BASALT_TOKEN`. It is sent only to the chosen remote, although a command may use several.
     pub(crate) token: Option<Credential>,
     chosen: Option<String>,
 }
@@ -128,29 +128,29 @@ impl Conf {
     }
 
     /// The same configuration, for a run that uses `remote` instead of the default one.
-    pub(crate) fn choosing(self, remote: Option<String>) -> Self {
+    pub(crate) fn with_remote(self, remote: Option<String>) -> Self {
         Self { chosen: remote, ..self }
     }
 
-    /// The same configuration, for clients whose work `observer` sees.
+    /// Returns the same configuration, whose clients report requests and warnings to `observer`.
     pub(crate) fn observed(self, observer: Arc<dyn Observer>) -> Self {
         Self { observer: Some(observer), ..self }
     }
 
     /// A client of the cluster at an address, which is not necessarily a remote.
     pub(crate) fn client_at(&self, address: &str, fingerprint: &str) -> Result<Client> {
-        Ok(self.watched(Client::https(address, fingerprint, Some(&self.identity()?))?))
+        Ok(self.attach_observer(Client::https(address, fingerprint, Some(&self.identity()?))?))
     }
 
-    /// A client of a remote that presents no certificate.
+    /// Returns a client of a remote that sends `credential`, if any, instead of a client certificate.
     pub(crate) fn client_with(&self, remote: &Remote, credential: Option<&Credential>) -> Result<Client> {
-        Ok(self.watched(match credential {
+        Ok(self.attach_observer(match credential {
             Some(credential) => Client::with_credential(&remote.address, &remote.fingerprint, credential)?,
             None => Client::https(&remote.address, &remote.fingerprint, None)?,
         }))
     }
 
-    fn watched(&self, client: Client) -> Client {
+    fn attach_observer(&self, client: Client) -> Client {
         match &self.observer {
             Some(observer) => client.observed(observer.clone()),
             None => client,
@@ -218,7 +218,7 @@ impl Conf {
 
     /// A client of the member on this host, independent of the default remote.
     pub(crate) fn local(&self) -> Client {
-        self.watched(Client::unix(&self.socket))
+        self.attach_observer(Client::unix(&self.socket))
     }
 }
 

@@ -44,7 +44,7 @@ pub(crate) struct Context {
 impl Context {
     pub(crate) fn new(environment: Environment, selection: Selection) -> Self {
         let notices = Arc::new(Notices::new(selection.debug));
-        let conf = Conf::new(&environment).choosing(selection.remote.clone()).observed(notices.clone());
+        let conf = Conf::new(&environment).with_remote(selection.remote.clone()).observed(notices.clone());
         Self { conf, term: environment.term, editor: environment.editor, selection, notices }
     }
 
@@ -69,7 +69,7 @@ impl Context {
 
     /// The value of `--project`, if the command line has that option.
     pub(crate) fn named_project(&self) -> Option<&str> {
-        self.selection.project.as_deref().filter(|_| self.selection.names_project)
+        if self.selection.names_project { self.selection.project.as_deref() } else { None }
     }
 
     /// Name of the chosen or default remote.
@@ -77,12 +77,12 @@ impl Context {
         self.selection.remote.as_ref().or(remotes.default.as_ref()).map_or(LOCAL, String::as_str).to_owned()
     }
 
-    /// Waits for an operation and shows its progress, and at the end of the command its warnings.
-    pub(crate) async fn follow(&self, client: &Client, operation: &Operation, doing: &str) -> Result<Operation> {
+    /// Waits for an operation and shows its progress. Its warnings are printed at the end of the command.
+    pub(crate) async fn follow(&self, client: &Client, operation: &Operation, activity: &str) -> Result<Operation> {
         if self.selection.quiet {
             return Ok(client.wait(operation).await?);
         }
-        let ended = progress::follow(client, operation, doing).await?;
+        let ended = progress::follow(client, operation, activity).await?;
         let warnings = ended.metadata.as_ref().and_then(|metadata| metadata.get("warnings")?.as_array());
         warnings.into_iter().flatten().filter_map(|text| text.as_str()).for_each(|text| self.warn(text));
         Ok(ended)

@@ -16,9 +16,9 @@ use serde::de::DeserializeOwned;
 
 use crate::{output, yaml};
 
-/// How long a command that needs no input waits for some, in milliseconds. `ssh HOST basalt launch ...` leaves standard
-/// input open without ever writing to it.
-const TIMEOUT: u16 = 5000;
+/// How long to wait for optional standard input, in milliseconds. `ssh HOST basalt launch ...` leaves standard input
+/// open without ever writing to it.
+const INPUT_TIMEOUT_MS: u16 = 5000;
 
 /// Lets the user edit `object`, the writable part of `shown`. The result may contain the other fields of `shown` too.
 pub(crate) fn edit<T: Serialize + DeserializeOwned>(
@@ -46,9 +46,9 @@ pub(crate) fn edit<T: Serialize + DeserializeOwned>(
     }
 }
 
-/// The description of a new object from standard input; its default if there is none. Fields that only `show` prints
-/// are accepted and ignored.
-pub(crate) fn described<T: Serialize + DeserializeOwned + Default>(shown: &impl Serialize) -> Result<T> {
+/// Reads a new object from standard input, or returns the default if no input arrives in time. Fields that only `show`
+/// prints are accepted and ignored.
+pub(crate) fn read_optional_object<T: Serialize + DeserializeOwned + Default>(shown: &impl Serialize) -> Result<T> {
     if io::stdin().is_terminal() || is_shared() {
         return Ok(T::default());
     }
@@ -56,21 +56,21 @@ pub(crate) fn described<T: Serialize + DeserializeOwned + Default>(shown: &impl 
         output::note("Standard input is open but empty: continuing without it. Use </dev/null to avoid this wait.");
         return Ok(T::default());
     }
-    given(shown)
+    parse_input(shown)
 }
 
-/// The same for commands whose input may come late: they wait until it ends.
-pub(crate) fn awaited<T: Serialize + DeserializeOwned + Default>(shown: &impl Serialize) -> Result<T> {
+/// Like [`read_optional_object`], but waits for the end of standard input without a time limit.
+pub(crate) fn wait_for_object<T: Serialize + DeserializeOwned + Default>(shown: &impl Serialize) -> Result<T> {
     if io::stdin().is_terminal() {
         return Ok(T::default());
     }
     if !is_ready()? {
         output::note("Waiting for the end of standard input. Use </dev/null if there is none.");
     }
-    given(shown)
+    parse_input(shown)
 }
 
-fn given<T: Serialize + DeserializeOwned + Default>(shown: &impl Serialize) -> Result<T> {
+fn parse_input<T: Serialize + DeserializeOwned + Default>(shown: &impl Serialize) -> Result<T> {
     let text = input()?;
     if text.trim().is_empty() {
         return Ok(T::default());
@@ -90,7 +90,7 @@ fn is_shared() -> bool {
 fn is_ready() -> Result<bool> {
     let stdin = io::stdin();
     let mut wanted = [PollFd::new(stdin.as_fd(), PollFlags::POLLIN)];
-    Ok(poll(&mut wanted, PollTimeout::from(TIMEOUT)).context("cannot wait for standard input")? > 0)
+    Ok(poll(&mut wanted, PollTimeout::from(INPUT_TIMEOUT_MS)).context("cannot wait for standard input")? > 0)
 }
 
 /// All of standard input.
@@ -105,7 +105,7 @@ pub(crate) fn input() -> Result<String> {
     Ok(text::document(&input_bytes()?)?)
 }
 
-/// The same as the value of a key, which keeps its line ends.
+/// Reads all of standard input as the value of a key, preserving line endings.
 pub(crate) fn value() -> Result<String> {
     Ok(text::decode(&input_bytes()?)?)
 }

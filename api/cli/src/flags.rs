@@ -1,6 +1,6 @@
-//! Refusals of members name the fields of a request. Users of this program know its options instead.
+//! Rewrites the server's error messages, which name request fields, in terms of command-line options.
 
-/// The beginning of a refusal, what replaces that, and the next step.
+/// The prefix of an error message, its replacement, and advice to append.
 const REFUSALS: &[(&str, &str, &str)] = &[
     ("max_downtime_ms: ", "--max-downtime ", ""),
     ("instance_type: ", "--type: ", ""),

@@ -1,6 +1,6 @@
 //! Output of results: a table for people, or complete objects for programs.
 //!
-//! Names, descriptions and logs may come from strangers. On a terminal, their control characters are shown as text.
+//! Names, descriptions and logs are untrusted. On a terminal, their control characters are escaped.
 
 use std::io::{self, IsTerminal, Write};
 
@@ -65,7 +65,7 @@ pub(crate) fn print(text: &str) -> Result<()> {
     if io::stdout().is_terminal() { raw(&printable(text)) } else { raw(text) }
 }
 
-/// Writes to standard output, also codes that control the terminal. Returns an error where `print!` would panic, for
+/// Writes to standard output without escaping control characters. Returns an error where `print!` would panic, for
 /// example on a closed pipe.
 pub(crate) fn raw(text: &str) -> Result<()> {
     let mut out = io::stdout().lock();

@@ -18,12 +18,12 @@ fn pair(text: &str) -> Result<(String, String)> {
     }
 }
 
-/// Parses several `key=value` as they are.
+/// Parses `key=value` arguments without any special handling of values.
 pub(crate) fn plain(texts: &[String]) -> Result<Map> {
     texts.iter().map(|text| pair(text)).collect()
 }
 
-/// Parses several `key=value`.
+/// Parses `key=value` arguments. The value `-` is read from standard input.
 pub(crate) fn map(texts: &[String]) -> Result<Map> {
     with_input(plain(texts)?).map(trim_ssh_keys)
 }
@@ -36,7 +36,7 @@ pub(crate) fn settings(words: &[String]) -> Result<Map> {
     }
 }
 
-/// A public key comes from a file, whose line end is no part of it.
+/// Trims the trailing newline that a public key has when it comes from a file.
 fn trim_ssh_keys(mut map: Map) -> Map {
     for (_, value) in map.iter_mut().filter(|(key, _)| key.starts_with("cloud-init.ssh-keys.")) {
         if let Some((user, key)) = value.split_once(':') {

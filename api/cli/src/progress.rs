@@ -31,21 +31,21 @@ fn set_template(bar: &ProgressBar, template: &str) {
     }
 }
 
-/// Waits for `operation` with `doing` as the progress message. Ctrl-C cancels the operation if it can be cancelled.
-pub(crate) async fn follow(client: &Client, operation: &Operation, doing: &str) -> Result<Operation> {
-    let bar = spinner(doing);
+/// Waits for `operation` with `activity` as the progress message. Ctrl-C cancels the operation if it can be cancelled.
+pub(crate) async fn follow(client: &Client, operation: &Operation, activity: &str) -> Result<Operation> {
+    let bar = spinner(activity);
     let shown = bar.clone();
     let wait = async move {
         if shown.is_hidden() {
             return client.wait(operation).await;
         }
-        let notify = |now: &Operation| {
-            if let Some(text) = progress_text(now) {
+        let notify = |current: &Operation| {
+            if let Some(text) = progress_text(current) {
                 let share = percent(&text);
                 set_template(&shown, if share.is_some() { "{spinner} {bar:20} {msg}" } else { "{spinner} {msg}" });
                 shown.set_length(100);
                 shown.set_position(share.unwrap_or_default());
-                shown.set_message(format!("{doing}: {text}"));
+                shown.set_message(format!("{activity}: {text}"));
             }
         };
         client.wait_with_progress(operation, notify).await
@@ -62,8 +62,8 @@ pub(crate) async fn follow(client: &Client, operation: &Operation, doing: &str) 
 
 async fn cancel(client: &Client, operation: &Operation) -> Result<Operation> {
     let id = &operation.id;
-    let now = client.operation(id).await?;
-    if !now.may_cancel {
+    let current = client.operation(id).await?;
+    if !current.may_cancel {
         bail!("the operation cannot be cancelled and is still running: see `basalt operation show {id}`");
     }
     client.cancel_operation(id).await?;
@@ -80,32 +80,32 @@ fn progress_text(operation: &Operation) -> Option<String> {
     value.as_str().map(|text| printable(text).into_owned())
 }
 
-/// The share in a text such as `rootfs: 42% (3.40MB/s)`.
+/// Extracts the percentage from a text such as `rootfs: 42% (3.40MB/s)`.
 fn percent(text: &str) -> Option<u64> {
     text.split_whitespace().find_map(|word| word.strip_suffix('%')?.parse().ok())
 }
 
-pub(crate) fn spinner(doing: &str) -> ProgressBar {
+pub(crate) fn spinner(activity: &str) -> ProgressBar {
     if !is_shown() {
         return ProgressBar::hidden();
     }
-    let bar = ProgressBar::new_spinner().with_message(doing.to_owned());
+    let bar = ProgressBar::new_spinner().with_message(activity.to_owned());
     bar.enable_steady_tick(Duration::from_millis(120));
     bar
 }
 
 /// A progress bar for a transfer, and the callback that updates it.
-pub(crate) fn transfer(doing: &str) -> (ProgressBar, Progress) {
+pub(crate) fn transfer(activity: &str) -> (ProgressBar, Progress) {
     let bar = if is_shown() { ProgressBar::new(0) } else { ProgressBar::hidden() };
     set_template(&bar, "{msg} {wide_bar} {bytes}/{total_bytes} {bytes_per_sec}, {eta} left");
-    bar.set_message(doing.to_owned());
+    bar.set_message(activity.to_owned());
     let shown = Arc::new(Mutex::new(bar.clone()));
-    let feed: Progress = Box::new(move |done, all| {
+    let on_progress: Progress = Box::new(move |done, all| {
         let bar = shown.lock().expect("nothing panics while it is held");
         bar.set_length(all);
         bar.set_position(done);
     });
-    (bar, feed)
+    (bar, on_progress)
 }
 
 #[cfg(test)]

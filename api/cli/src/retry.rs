@@ -1,28 +1,28 @@
-//! Small changes of objects that others change at the same time.
+//! Retries read-modify-write changes that conflict with a concurrent change.
 
 use std::time::Duration;
 
 use anyhow::Result;
 
-/// Most attempts at one change. In each round, one of the clients that compete succeeds.
-const TRIES: usize = 10;
-/// Time for the member that is asked to learn of the other change.
-const PAUSE: Duration = Duration::from_millis(50);
+/// Maximum number of attempts. In each round, one of the competing clients succeeds.
+const MAX_ATTEMPTS: usize = 10;
+/// Time for the member to apply the concurrent change before the next attempt.
+const RETRY_DELAY: Duration = Duration::from_millis(50);
 
-/// Runs `change`, which reads an object, changes a part of it and writes it back: again if somebody else has changed
-/// the object in between. The edit of a whole object is not repeated, as its user has not seen the other change.
+/// Runs `change`, which reads, modifies and writes back an object, and repeats it on an `ETag` conflict. Not for edits
+/// of a whole object, which would overwrite a change that the user has not seen.
 pub(crate) async fn retried<T>(change: impl AsyncFn() -> Result<T>) -> Result<T> {
-    let mut left = TRIES;
+    let mut remaining = MAX_ATTEMPTS;
     loop {
         let done = change().await;
-        left -= 1;
+        remaining -= 1;
         match done {
-            Err(error) if left > 0 && is_outdated(&error) => tokio::time::sleep(PAUSE).await,
+            Err(error) if remaining > 0 && is_etag_conflict(&error) => tokio::time::sleep(RETRY_DELAY).await,
             done => return done,
         }
     }
 }
 
-fn is_outdated(error: &anyhow::Error) -> bool {
+fn is_etag_conflict(error: &anyhow::Error) -> bool {
     error.downcast_ref::<basalt_client::Error>().is_some_and(|error| error.code() == Some(412))
 }

@@ -5,14 +5,14 @@ use anyhow::{Result, bail};
 use crate::text::printable;
 
 /// Width below which a column is not wrapped.
-const NARROWEST: usize = 16;
-/// Number of words from which a line of a cell is read as text, not compared with other rows.
-const SENTENCE: usize = 4;
+const MIN_WRAP_WIDTH: usize = 16;
+/// A line with at least this many words counts as a sentence, which is unreadable in the compact layout.
+const SENTENCE_WORDS: usize = 4;
 
-/// A column that the user can choose by its letter, its heading, and its cell for an object.
+/// A selectable column: its letter, its heading, and the function that formats its cell.
 pub(crate) type Column<T> = (char, &'static str, fn(&T) -> String);
 
-/// The columns with these letters, which may be separated by commas. `command` has them in its help.
+/// Returns the columns with these letters, which may be separated by commas. Errors refer to the help of `command`.
 pub(crate) fn chosen<'a, T>(all: &'a [Column<T>], letters: &str, command: &str) -> Result<Vec<&'a Column<T>>> {
     let find = |letter| match all.iter().find(|(known, ..)| *known == letter) {
         Some(column) => Ok(column),
@@ -26,7 +26,7 @@ pub(crate) fn chosen<'a, T>(all: &'a [Column<T>], letters: &str, command: &str) 
 pub(crate) struct Table {
     headings: Vec<String>,
     rows: Vec<Vec<String>>,
-    /// Leave the headings out.
+    /// Whether to omit the headings.
     bare: bool,
 }
 
@@ -56,7 +56,7 @@ impl Table {
         Self { bare: true, ..self }
     }
 
-    /// With lines around all cells.
+    /// Renders the table with borders around all cells.
     pub(crate) fn boxed(&self) -> String {
         let widths = self.widths();
         let rule: String = widths.iter().map(|width| format!("+{}", "-".repeat(width + 2))).collect::<String>() + "+\n";
@@ -72,17 +72,17 @@ impl Table {
         text
     }
 
-    /// The same for a terminal with so many columns. Cells are wrapped between words, so that addresses and IDs can
-    /// still be copied. If that is not enough, each row gets one line, or a paragraph if there are sentences.
+    /// Renders the table for a terminal of this width. Cells are wrapped only between words, so that addresses and IDs
+    /// can still be copied. If it still does not fit, each row gets one line, or a paragraph if there are sentences.
     pub(crate) fn fitted(&self, columns: usize) -> String {
         let mut widths = self.widths();
         let longest_word = |at: usize| {
             let cells = self.rows.iter().chain([&self.headings]).map(|row| &row[at]);
             cells.flat_map(|cell| cell.split_whitespace()).map(text_width).max().unwrap_or(0)
         };
-        let least: Vec<usize> = (0..widths.len()).map(|at| longest_word(at).max(NARROWEST)).collect();
+        let min_width: Vec<usize> = (0..widths.len()).map(|at| longest_word(at).max(MIN_WRAP_WIDTH)).collect();
         while widths.iter().map(|width| width + 3).sum::<usize>() >= columns {
-            let wrappable = widths.iter_mut().zip(&least).filter(|(width, least)| **width > **least);
+            let wrappable = widths.iter_mut().zip(&min_width).filter(|(width, min_width)| **width > **min_width);
             match wrappable.max_by_key(|(width, _)| **width) {
                 Some((width, _)) => *width -= 1,
                 None if self.has_sentences() => return self.records(columns),
@@ -97,7 +97,7 @@ impl Table {
 
     fn has_sentences(&self) -> bool {
         let mut lines = self.rows.iter().flatten().flat_map(|cell| cell.lines());
-        lines.any(|line| line.split_whitespace().count() >= SENTENCE)
+        lines.any(|line| line.split_whitespace().count() >= SENTENCE_WORDS)
     }
 
     /// A paragraph for each row, with the heading before each cell that is not empty.
@@ -146,7 +146,7 @@ impl Table {
     }
 }
 
-/// The lines of a cell, of which those that are too wide are broken between words.
+/// Splits a cell into lines, and wraps those that are too wide between words.
 fn wrapped(cell: &str, width: usize) -> Vec<String> {
     let mut lines = Vec::new();
     for line in cell.lines() {
@@ -199,8 +199,8 @@ fn csv_row(row: &[String]) -> String {
 }
 
 fn csv_cell(cell: &str) -> String {
-    // Spreadsheets calculate what begins like a formula, unless an apostrophe marks it as text. A single
-    // character is none, such as @, the record of a DNS zone itself.
+    // Spreadsheets evaluate a cell that begins like a formula, unless an apostrophe marks it as text. A single
+    // character, such as `@` for the apex of a DNS zone, is not a formula.
     if cell.len() > 1 && cell.starts_with(['=', '+', '-', '@', '\t']) && cell.parse::<f64>().is_err() {
         return csv_cell(&format!("'{cell}"));
     }

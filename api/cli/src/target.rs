@@ -63,12 +63,12 @@ const COMMANDS: &[(&str, Names)] = &[
     ("login", Names::None),
 ];
 
-/// The last word of an incomplete line.
+/// The kind of the last word of an incomplete command line.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum Last {
     /// The name of an object, which may have a remote before it.
     Name,
-    /// Something else, and the remote that the names before it have.
+    /// Any other word. Holds the remote of the preceding names, if they have one.
     Other(Option<String>),
 }
 
@@ -93,19 +93,20 @@ pub(crate) fn take_remote(
     let remotes = remotes()?;
     // An alias of an image may have a colon too, and so may a file to import.
     let has_colons = path.starts_with("image ") && path != "image list" || path.starts_with("import");
-    let is_remote = |(remote, name): &(&str, &str)| !has_colons || name.is_empty() || remotes.know(remote);
+    let is_remote = |(remote, name): &(&str, &str)| !has_colons || name.is_empty() || remotes.contains(remote);
     let split = |word| split(word).filter(is_remote);
     let found: BTreeSet<&str> = names.iter().filter_map(|at| Some(split(&words[*at])?.0)).collect();
     let Some(remote) = found.first().map(|remote| (*remote).to_owned()) else { return Ok(None) };
-    if let Some(unknown) = found.iter().find(|name| !remotes.know(name)) {
+    if let Some(unknown) = found.iter().find(|name| !remotes.contains(name)) {
         bail!("there is no remote {unknown:?}: see `basalt remote list`");
     }
     // A name without a remote is in the default one.
-    let usual = remotes.default.as_deref().unwrap_or(LOCAL);
-    let all_there = names.iter().all(|at| split(&words[*at]).map_or(usual, |(remote, _)| remote) == remote);
-    if !all_there {
+    let default_remote = remotes.default.as_deref().unwrap_or(LOCAL);
+    let all_on_remote =
+        names.iter().all(|at| split(&words[*at]).map_or(default_remote, |(remote, _)| remote) == remote);
+    if !all_on_remote {
         match path.rsplit(' ').next() {
-            // They take such names themselves.
+            // These commands handle names in different clusters themselves.
             Some("copy" | "move") => return Ok(None),
             _ => bail!("the names are in different clusters: run the command once for each of them"),
         }
@@ -120,7 +121,7 @@ pub(crate) fn take_remote(
     Ok(Some(remote))
 }
 
-/// What the last word of an incomplete line is.
+/// Classifies the last word of an incomplete command line, for shell completion.
 pub(crate) fn last(program: &Command, words: &[String]) -> Last {
     let (path, all) = arguments(program, words);
     let rule = match rule(&path) {
@@ -128,17 +129,17 @@ pub(crate) fn last(program: &Command, words: &[String]) -> Last {
         Names::AllButLast | Names::Last | Names::LastButOne => Names::All,
         known @ (Names::First | Names::AfterImage | Names::All | Names::None) => known,
     };
-    let places = chosen(rule, &all, words);
-    if places.last().is_some_and(|at| at + 1 == words.len()) {
+    let indexes = select_names(rule, &all, words);
+    if indexes.last().is_some_and(|at| at + 1 == words.len()) {
         return Last::Name;
     }
-    Last::Other(places.iter().find_map(|at| Some(split(&words[*at])?.0.to_owned())))
+    Last::Other(indexes.iter().find_map(|at| Some(split(&words[*at])?.0.to_owned())))
 }
 
-/// The command by its own name, not an alias, and the places of the names of objects in the line.
+/// Returns the canonical name of the command, and the indexes of the words that are object names.
 fn names(program: &Command, words: &[String]) -> (String, Vec<usize>) {
     let (path, all) = arguments(program, words);
-    let names = chosen(rule(&path), &all, words);
+    let names = select_names(rule(&path), &all, words);
     (path, names)
 }
 
@@ -146,8 +147,8 @@ fn rule(path: &str) -> Names {
     COMMANDS.iter().find(|(command, _)| *command == path).map_or(Names::First, |(_, names)| *names)
 }
 
-/// Those of `all` arguments that are names of objects.
-fn chosen(rule: Names, all: &[usize], words: &[String]) -> Vec<usize> {
+/// Selects the object names among `all`, the indexes of the positional arguments.
+fn select_names(rule: Names, all: &[usize], words: &[String]) -> Vec<usize> {
     let chosen = match rule {
         Names::First => all.get(..1),
         Names::AfterImage if words.iter().any(|word| word == "--empty") => all.get(..1),
@@ -161,7 +162,7 @@ fn chosen(rule: Names, all: &[usize], words: &[String]) -> Vec<usize> {
     chosen.unwrap_or_default().to_vec()
 }
 
-/// The command, and the places of its arguments that are not options.
+/// Returns the canonical name of the command, and the indexes of its positional arguments.
 fn arguments(program: &Command, words: &[String]) -> (String, Vec<usize>) {
     let mut command = program;
     let mut path = Vec::new();
@@ -174,7 +175,9 @@ fn arguments(program: &Command, words: &[String]) -> (String, Vec<usize>) {
         }
         if word.starts_with('-') && word.len() > 1 {
             at += usize::from(takes_next(program, command, word));
-        } else if let Some(inner) = command.find_subcommand(word).filter(|_| arguments.is_empty()) {
+        } else if arguments.is_empty()
+            && let Some(inner) = command.find_subcommand(word)
+        {
             command = inner;
             path.push(inner.get_name());
         } else {

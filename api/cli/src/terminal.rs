@@ -18,7 +18,7 @@ pub(crate) fn is_interactive() -> bool {
     io::stdin().is_terminal() && io::stdout().is_terminal()
 }
 
-/// Asks a question that only `yes` or `y` affirms.
+/// Asks a question, and returns whether the answer is `yes` or `y`.
 pub(crate) fn confirm(question: &str) -> Result<bool> {
     output::note_part(format!("{question} (yes/no)? "));
     let mut answer = String::new();
@@ -55,7 +55,7 @@ fn first_line(mut input: impl BufRead) -> io::Result<String> {
         let mut bytes = Vec::new();
         match input.fill_buf()? {
             [] => return Ok(String::new()),
-            // In UTF-16, a byte does not end a line.
+            // A UTF-16 byte order mark: a single newline byte does not end a line, so read everything.
             [0xfe | 0xff, ..] => input.read_to_end(&mut bytes)?,
             _ => input.read_until(b'\n', &mut bytes)?,
         };
@@ -135,8 +135,8 @@ pub(crate) async fn follow_signals(control: mpsc::Sender<Control>) -> Result<()>
     }
 }
 
-/// Waits for Ctrl-C, or for another signal that ends programs.
-pub(crate) async fn end_is_wanted() -> Result<()> {
+/// Waits for SIGINT (Ctrl-C), SIGTERM or SIGHUP.
+pub(crate) async fn termination_signal() -> Result<()> {
     let mut interrupt = signal(SignalKind::interrupt())?;
     let mut terminate = signal(SignalKind::terminate())?;
     let mut hangup = signal(SignalKind::hangup())?;

@@ -1,14 +1,14 @@
-//! Text of strangers, such as names, descriptions and logs, for terminals.
+//! Escapes untrusted text, such as names, descriptions and logs, for terminals.
 
 use std::borrow::Cow;
 
 /// The text with visible codes in place of control characters, except for line breaks and tabs.
 pub(crate) fn printable(text: &str) -> Cow<'_, str> {
     // The last two ranges change the direction of the text after them.
-    let hidden = |c: char| {
+    let needs_escape = |c: char| {
         (c.is_control() && c != '\n' && c != '\t') || matches!(c, '\u{202a}'..='\u{202e}' | '\u{2066}'..='\u{2069}')
     };
-    if !text.contains(hidden) {
+    if !text.contains(needs_escape) {
         return Cow::Borrowed(text);
     }
     let code = |c: char| match u32::from(c) {
@@ -16,7 +16,7 @@ pub(crate) fn printable(text: &str) -> Cow<'_, str> {
         code => format!("\\u{{{code:x}}}"),
     };
     let text = text.replace("\r\n", "\n");
-    Cow::Owned(text.chars().map(|c| if hidden(c) { code(c) } else { c.to_string() }).collect())
+    Cow::Owned(text.chars().map(|c| if needs_escape(c) { code(c) } else { c.to_string() }).collect())
 }
 
 #[cfg(test)]

@@ -4,7 +4,7 @@
 //! fields are accepted, so that the output of `show` is valid input. Numbers are text where text is expected, and an
 //! empty value is an empty text, list or group. Errors have the line and the path of the field.
 //!
-//! [`Node`] stands between the YAML parser and the object. It sees which fields the object has.
+//! [`Node`] wraps the YAML deserializer, and so learns the field names of each target type.
 
 use std::cell::{Cell, RefCell};
 use std::fmt;
@@ -21,16 +21,16 @@ type Names = &'static [&'static str];
 /// Reads an object. `shown` is the complete object as `show` prints it: its other fields are read-only.
 pub(crate) fn read<T: DeserializeOwned>(text: &str, shown: &Value) -> Result<T> {
     let text = without_empty_documents(text);
-    let trail = Trail::default();
+    let state = ParseState::default();
     let options = serde_saphyr::options! { coerce_quoted_scalars: true };
     let object = serde_saphyr::with_deserializer_from_str_with_options(text, options, |inner| {
-        T::deserialize(Node { inner, place: Place { trail: &trail, shown } })
+        T::deserialize(Node { inner, position: Position { state: &state, shown } })
     });
-    if is_blank(text) || trail.empty.get() {
+    if is_blank(text) || state.empty.get() {
         bail!("the input is empty; nothing was changed");
     }
-    let object = object.map_err(|error| anyhow!(explain(&error, &trail.path.borrow())))?;
-    match (trail.first.into_inner(), trail.writable.get()) {
+    let object = object.map_err(|error| anyhow!(explain(&error, &state.path.borrow())))?;
+    match (state.first.into_inner(), state.writable.get()) {
         (Some(name), false) => {
             bail!("{name:?} is not a writable field, and there is no other one; nothing was changed")
         }
@@ -50,32 +50,32 @@ fn is_blank(text: &str) -> bool {
     text.lines().map(str::trim).all(|line| line.is_empty() || line.starts_with('#') || line == "---")
 }
 
-/// The names that people write. Some programs use capital letters, so types accept these too.
-fn written(names: &[&'static str]) -> impl Iterator<Item = &'static str> {
+/// Returns the field names that users may write. Capitalized names are only aliases for API clients that send them.
+fn documented_names(names: &[&'static str]) -> impl Iterator<Item = &'static str> {
     names.iter().copied().filter(|name| !name.starts_with(char::is_uppercase))
 }
 
-/// What was seen so far.
+/// State that is collected during deserialization, for error messages.
 #[derive(Default)]
-struct Trail {
+struct ParseState {
     /// Names of the fields that lead to the current value; after an error, to the bad one.
     path: RefCell<Vec<String>>,
-    /// The first field of the object itself, if it has fixed fields.
+    /// The first top-level field in the document, if the object is a struct.
     first: RefCell<Option<String>>,
-    /// Whether the object itself has a field that can be changed.
+    /// Whether the document has a writable top-level field.
     writable: Cell<bool>,
     /// Whether the whole document is null.
     empty: Cell<bool>,
 }
 
-/// A place in the document, and what `show` prints there.
+/// A position in the document, and the value that `show` prints at that position.
 #[derive(Clone, Copy)]
-struct Place<'a> {
-    trail: &'a Trail,
+struct Position<'a> {
+    state: &'a ParseState,
     shown: &'a Value,
 }
 
-impl<'a> Place<'a> {
+impl<'a> Position<'a> {
     fn field(self, name: &str) -> Self {
         Self { shown: self.shown.get(name).unwrap_or(&Value::Null), ..self }
     }
@@ -86,40 +86,40 @@ impl<'a> Place<'a> {
     }
 
     fn check<E: serde::de::Error>(self, name: &str, names: Names) -> Result<(), E> {
-        let known = written(names).any(|known| known == name);
-        if self.trail.path.borrow().is_empty() {
-            self.trail.first.borrow_mut().get_or_insert_with(|| name.to_owned());
-            self.trail.writable.set(self.trail.writable.get() || known);
+        let known = documented_names(names).any(|known| known == name);
+        if self.state.path.borrow().is_empty() {
+            self.state.first.borrow_mut().get_or_insert_with(|| name.to_owned());
+            self.state.writable.set(self.state.writable.get() || known);
         }
         if known || self.shown.get(name).is_some() { Ok(()) } else { Err(E::unknown_field(name, names)) }
     }
 }
 
-/// A value of the document.
+/// The deserializer of one value in the document.
 struct Node<'a, D> {
     inner: D,
-    place: Place<'a>,
+    position: Position<'a>,
 }
 
-/// What the object expects at a place.
+/// The kind of value that the target type expects.
 #[derive(Clone, Copy)]
 enum ValueKind {
     Text,
     List,
-    /// Any keys.
+    /// A map with arbitrary keys.
     Map,
     Fields(Names),
-    /// Something or nothing.
-    Maybe,
+    /// An `Option`.
+    Optional,
 }
 
 impl<'a, D> Node<'a, D> {
-    /// Asks for an optional value, because the parser refuses an empty one otherwise.
+    /// Deserializes the value as an option, because the parser refuses an empty value otherwise.
     fn visit<'de, V: Visitor<'de>>(self, wanted: ValueKind, visitor: V) -> Result<V::Value, D::Error>
     where
         D: Deserializer<'de>,
     {
-        self.inner.deserialize_option(Inside { visitor, place: self.place, wanted })
+        self.inner.deserialize_option(Wrapper { visitor, position: self.position, wanted })
     }
 }
 
@@ -150,7 +150,7 @@ impl<'de, D: Deserializer<'de>> Deserializer<'de> for Node<'_, D> {
     }
 
     fn deserialize_option<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, D::Error> {
-        self.visit(ValueKind::Maybe, visitor)
+        self.visit(ValueKind::Optional, visitor)
     }
 
     fn deserialize_seq<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, D::Error> {
@@ -201,14 +201,14 @@ impl<'de, D: Deserializer<'de>> Deserializer<'de> for Node<'_, D> {
     }
 }
 
-/// The visitor of the object, or the items of a list or group.
-struct Inside<'a, V> {
+/// Wraps a `Visitor`, `SeqAccess` or `MapAccess`, so that nested values are also read through [`Node`].
+struct Wrapper<'a, V> {
     visitor: V,
-    place: Place<'a>,
+    position: Position<'a>,
     wanted: ValueKind,
 }
 
-impl<'de, V: Visitor<'de>> Visitor<'de> for Inside<'_, V> {
+impl<'de, V: Visitor<'de>> Visitor<'de> for Wrapper<'_, V> {
     type Value = V::Value;
 
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -216,8 +216,8 @@ impl<'de, V: Visitor<'de>> Visitor<'de> for Inside<'_, V> {
     }
 
     fn visit_none<E: serde::de::Error>(self) -> Result<V::Value, E> {
-        if self.place.trail.path.borrow().is_empty() {
-            self.place.trail.empty.set(true);
+        if self.position.state.path.borrow().is_empty() {
+            self.position.state.empty.set(true);
         }
         match self.wanted {
             ValueKind::Text => self.visitor.visit_str(""),
@@ -225,7 +225,7 @@ impl<'de, V: Visitor<'de>> Visitor<'de> for Inside<'_, V> {
             ValueKind::Map | ValueKind::Fields(_) => {
                 self.visitor.visit_map(MapDeserializer::<_, E>::new(std::iter::empty::<((), ())>()))
             }
-            ValueKind::Maybe => self.visitor.visit_none(),
+            ValueKind::Optional => self.visitor.visit_none(),
         }
     }
 
@@ -234,51 +234,51 @@ impl<'de, V: Visitor<'de>> Visitor<'de> for Inside<'_, V> {
             ValueKind::Text => inner.deserialize_string(self.visitor),
             ValueKind::List => inner.deserialize_seq(self),
             ValueKind::Map | ValueKind::Fields(_) => inner.deserialize_map(self),
-            ValueKind::Maybe => self.visitor.visit_some(Node { inner, place: self.place }),
+            ValueKind::Optional => self.visitor.visit_some(Node { inner, position: self.position }),
         }
     }
 
     fn visit_seq<A: SeqAccess<'de>>(self, items: A) -> Result<V::Value, A::Error> {
-        self.visitor.visit_seq(Inside { visitor: items, place: self.place, wanted: self.wanted })
+        self.visitor.visit_seq(Wrapper { visitor: items, position: self.position, wanted: self.wanted })
     }
 
     fn visit_map<A: MapAccess<'de>>(self, fields: A) -> Result<V::Value, A::Error> {
-        self.visitor.visit_map(Inside { visitor: fields, place: self.place, wanted: self.wanted })
+        self.visitor.visit_map(Wrapper { visitor: fields, position: self.position, wanted: self.wanted })
     }
 }
 
-impl<'de, A: SeqAccess<'de>> SeqAccess<'de> for Inside<'_, A> {
+impl<'de, A: SeqAccess<'de>> SeqAccess<'de> for Wrapper<'_, A> {
     type Error = A::Error;
 
     fn next_element_seed<S: DeserializeSeed<'de>>(&mut self, seed: S) -> Result<Option<S::Value>, A::Error> {
-        self.visitor.next_element_seed(Seed { seed, place: self.place.item() })
+        self.visitor.next_element_seed(Seed { seed, position: self.position.item() })
     }
 }
 
-impl<'de, A: MapAccess<'de>> MapAccess<'de> for Inside<'_, A> {
+impl<'de, A: MapAccess<'de>> MapAccess<'de> for Wrapper<'_, A> {
     type Error = A::Error;
 
     fn next_key_seed<S: DeserializeSeed<'de>>(&mut self, seed: S) -> Result<Option<S::Value>, A::Error> {
         let names = match self.wanted {
             ValueKind::Fields(names) => Some(names),
-            ValueKind::Text | ValueKind::List | ValueKind::Map | ValueKind::Maybe => None,
+            ValueKind::Text | ValueKind::List | ValueKind::Map | ValueKind::Optional => None,
         };
-        let Some(name) = self.visitor.next_key_seed(Key { place: self.place, names })? else { return Ok(None) };
-        self.place.trail.path.borrow_mut().push(name.clone());
+        let Some(name) = self.visitor.next_key_seed(Key { position: self.position, names })? else { return Ok(None) };
+        self.position.state.path.borrow_mut().push(name.clone());
         seed.deserialize(StringDeserializer::new(name)).map(Some)
     }
 
     fn next_value_seed<S: DeserializeSeed<'de>>(&mut self, seed: S) -> Result<S::Value, A::Error> {
-        let name = self.place.trail.path.borrow().last().cloned().unwrap_or_default();
-        let value = self.visitor.next_value_seed(Seed { seed, place: self.place.field(&name) })?;
-        self.place.trail.path.borrow_mut().pop();
+        let name = self.position.state.path.borrow().last().cloned().unwrap_or_default();
+        let value = self.visitor.next_value_seed(Seed { seed, position: self.position.field(&name) })?;
+        self.position.state.path.borrow_mut().pop();
         Ok(value)
     }
 }
 
 /// Reads the name of a field, and refuses an unknown one where the parser still knows its line.
 struct Key<'a> {
-    place: Place<'a>,
+    position: Position<'a>,
     names: Option<Names>,
 }
 
@@ -298,36 +298,37 @@ impl Visitor<'_> for Key<'_> {
     }
 
     fn visit_str<E: serde::de::Error>(self, name: &str) -> Result<String, E> {
-        self.names.map_or(Ok(()), |names| self.place.check(name, names))?;
+        self.names.map_or(Ok(()), |names| self.position.check(name, names))?;
         Ok(name.to_owned())
     }
 }
 
 struct Seed<'a, S> {
     seed: S,
-    place: Place<'a>,
+    position: Position<'a>,
 }
 
 impl<'de, S: DeserializeSeed<'de>> DeserializeSeed<'de> for Seed<'_, S> {
     type Value = S::Value;
 
     fn deserialize<D: Deserializer<'de>>(self, inner: D) -> Result<S::Value, D::Error> {
-        self.seed.deserialize(Node { inner, place: self.place })
+        self.seed.deserialize(Node { inner, position: self.position })
     }
 }
 
-/// Line, field and what is expected there. `path` leads to the bad value, or to the group with the bad field.
+/// Formats an error with its line, field and expected value. `path` leads to the bad value, or to the map with the
+/// unknown field.
 fn explain(error: &Error, path: &[String]) -> String {
     let error = error.without_snippet();
-    let what = match of_anchor(error) {
+    let what = match unwrap_alias_error(error) {
         Error::SerdeUnknownField { field, expected, .. } => {
             let within = if path.is_empty() { String::new() } else { format!(" in {}", path.join(".")) };
             let lower = field.to_lowercase();
             let known = match expected.iter().find(|name| **name == lower) {
                 Some(meant) => format!("write {meant}"),
-                None => format!("known fields: {}", written(expected).collect::<Vec<_>>().join(", ")),
+                None => format!("known fields: {}", documented_names(expected).collect::<Vec<_>>().join(", ")),
             };
-            return at(error, &format!("unknown field {field:?}{within} ({known})"));
+            return with_line(error, &format!("unknown field {field:?}{within} ({known})"));
         }
         Error::Unexpected { expected: "mapping start", .. } => "must have the form KEY: VALUE".to_owned(),
         Error::Unexpected { expected: "sequence start", .. } => "must be a list".to_owned(),
@@ -341,16 +342,16 @@ fn explain(error: &Error, path: &[String]) -> String {
         }
         other => UserMessageFormatter.format_message(other).into_owned(),
     };
-    if path.is_empty() { at(error, &what) } else { at(error, &format!("{}: {what}", path.join("."))) }
+    if path.is_empty() { with_line(error, &what) } else { with_line(error, &format!("{}: {what}", path.join("."))) }
 }
 
-/// The error itself if it is in a value that another place refers to (`*NAME`).
-fn of_anchor(error: &Error) -> &Error {
+/// Returns the underlying error if it occurred in the value of a YAML alias (`*NAME`).
+fn unwrap_alias_error(error: &Error) -> &Error {
     if let Error::AliasError { error, .. } = error { error.without_snippet() } else { error }
 }
 
-fn at(error: &Error, what: &str) -> String {
-    error.location().map_or_else(|| what.to_owned(), |place| format!("line {}: {what}", place.line()))
+fn with_line(error: &Error, what: &str) -> String {
+    error.location().map_or_else(|| what.to_owned(), |position| format!("line {}: {what}", position.line()))
 }
 
 #[cfg(test)]

@@ -12,7 +12,7 @@ use crate::error::Result;
 use crate::objects::Object;
 use crate::path::Path;
 
-/// The place may be slow, and it is asked before there is an answer.
+/// Timeout of requests for which the member must first access the target, which may be slow.
 const TIMEOUT: Duration = Duration::from_secs(600);
 
 impl Object for BackupTarget {
@@ -26,7 +26,7 @@ fn backups(target: &str) -> Path {
 }
 
 impl Client {
-    /// What a target holds, oldest first.
+    /// Lists the backups in a target, oldest first.
     pub async fn stored_backups(&self, target: &str) -> Result<Vec<StoredBackup>> {
         let call = self.call(Method::GET, backups(target).with("recursion", "1")).deadline(TIMEOUT);
         self.reply(call).await?.metadata()
@@ -37,7 +37,7 @@ impl Client {
         self.start(Method::POST, backups(target), Some(wanted)).await
     }
 
-    /// Makes a new instance or volume of a backup.
+    /// Creates a new instance or volume from a backup.
     pub async fn restore_stored(&self, target: &str, backup: &str, wanted: &RestorePost) -> Result<Operation> {
         let call = self.call(Method::POST, backups(target).segment(backup)).json(encode(wanted)?);
         self.started(call.deadline(TIMEOUT)).await

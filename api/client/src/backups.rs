@@ -12,19 +12,19 @@ use tokio::io::{AsyncWrite, AsyncWriteExt};
 
 use crate::client::Client;
 use crate::error::{Error, Result};
-use crate::files::{OCTETS, Source};
+use crate::files::{OCTET_STREAM, Source};
 use crate::images::{chunks, safe_name, save};
 use crate::path::Path;
 use crate::transport::{Payload, StreamedResponse};
-use crate::upload::{Builder, Progress, TRANSFER, name_header};
+use crate::upload::{Builder, Progress, TRANSFER_TIMEOUT, name_header};
 
 /// One of the files of an export with volumes.
 #[derive(Debug, Clone)]
 pub struct ExportedFile {
     pub path: PathBuf,
-    /// Length of its beginning, from which the index can be read.
+    /// Length of the leading part of the file, which contains the index.
     pub head: u64,
-    /// Length of all that follows.
+    /// Length of the remainder of the file.
     pub rest: u64,
 }
 
@@ -34,18 +34,15 @@ impl Client {
         self.start(Method::POST, of.segment("backups"), Some(wanted)).await
     }
 
-    /// The name that the server has given to a new backup.
-    ///
-    /// # Errors
-    /// The operation has made none.
-    pub fn backup_name(made: &Operation) -> Result<String> {
-        let urls = made.resources.as_ref().and_then(|resources| resources.get("backups"));
+    /// Returns the name of the backup that an operation has created.
+    pub fn backup_name(operation: &Operation) -> Result<String> {
+        let urls = operation.resources.as_ref().and_then(|resources| resources.get("backups"));
         let name = urls.and_then(|urls| urls.first()).map(|url| Path::last_name(url));
-        name.ok_or_else(|| Error::protocol(made.description.clone(), "the new backup has no name"))
+        name.ok_or_else(|| Error::protocol(operation.description.clone(), "the new backup has no name"))
     }
 
-    /// Downloads the file of a backup, and returns its path. `place` gives that from the name that the server proposes. The
-    /// file is there only when it is complete.
+    /// Downloads a backup file, and returns its path. `place` maps the file name that the server proposes to that path.
+    /// The file appears only when it is complete.
     pub async fn download_backup(
         &self,
         of: Path,
@@ -53,7 +50,7 @@ impl Client {
         place: impl FnOnce(&str) -> PathBuf,
         progress: Progress,
     ) -> Result<PathBuf> {
-        let (response, doing) = self.exported(of, name).await?;
+        let (response, doing) = self.start_download(of, name).await?;
         let proposed = response.headers.get(CONTENT_DISPOSITION).and_then(|value| value.to_str().ok());
         let proposed = proposed.and_then(|value| multipart::parameter(value, "filename")).unwrap_or_default();
         let (chunks, connection) = chunks(response, 0, doing, progress);
@@ -73,7 +70,7 @@ impl Client {
         mut out: W,
         progress: Progress,
     ) -> Result<()> {
-        let (response, doing) = self.exported(of, name).await?;
+        let (response, doing) = self.start_download(of, name).await?;
         let (mut chunks, connection) = chunks(response, 0, doing, progress);
         let failed = |source| Error::Io { doing: "write the backup".into(), source };
         while let Some(bytes) = chunks.next().await {
@@ -84,10 +81,10 @@ impl Client {
         Ok(())
     }
 
-    async fn exported(&self, of: Path, name: &str) -> Result<(StreamedResponse, String)> {
+    async fn start_download(&self, of: Path, name: &str) -> Result<(StreamedResponse, String)> {
         let path = of.segment("backups").segment(name).segment("export");
         // The server may have to wait for the volume.
-        let call = self.call(Method::GET, path).deadline(TRANSFER);
+        let call = self.call(Method::GET, path).deadline(TRANSFER_TIMEOUT);
         let doing = call.doing();
         Ok((self.transport.streamed(call).await?, doing))
     }
@@ -97,31 +94,31 @@ impl Client {
         self.start(Method::DELETE, of.segment("backups").segment(name), None::<&()>).await
     }
 
-    /// Makes an instance or a volume of a backup file, in the collection `to`. Without a name, it is called as it was.
-    /// The pool of a volume is part of the path.
+    /// Creates an instance or volume in the collection `to` from a backup file. Without `name`, it keeps its original
+    /// name. `pool` is for instances: the pool of a volume is part of `to`.
     pub async fn upload_backup(
         &self,
         to: Path,
         file: Source,
-        names: (Option<&str>, Option<&str>),
+        name: Option<&str>,
+        pool: Option<&str>,
         progress: Progress,
     ) -> Result<Operation> {
-        self.import(to, file.payload(progress).await?, names).await
+        self.import(to, file.payload(progress).await?, name, pool).await
     }
 
-    /// Makes an instance with its own volumes. `volumes` are in the order of the instance's index.
-    ///
-    /// # Errors
-    /// Also if the server does not support this.
+    /// Imports an instance together with its volumes, which must be in the order of the instance's index. Fails if the
+    /// server does not support this.
     pub async fn upload_with_volumes(
         &self,
         to: Path,
         instance: &ExportedFile,
         volumes: &[ExportedFile],
-        names: (Option<&str>, Option<&str>),
+        name: Option<&str>,
+        pool: Option<&str>,
         progress: Progress,
     ) -> Result<Operation> {
-        // Incus and LXD would take the body for one file.
+        // Incus and LXD would read the whole body as one backup file.
         if !self.server().await?.value.api_extensions.iter().any(|name| name == "backup_import_volumes") {
             let why = "the server cannot import volumes with an instance: use --without-volumes";
             return Err(Error::Invalid(why.into()));
@@ -136,16 +133,11 @@ impl Client {
             body = body.part(path, Some(*head..head + rest))?;
         }
         let to = to.with("files", &lengths.join(","));
-        self.import(to, Payload::Stream(body.finish(progress), OCTETS), names).await
+        self.import(to, Payload::Stream(body.finish(progress), OCTET_STREAM), name, pool).await
     }
 
-    async fn import(
-        &self,
-        to: Path,
-        payload: Payload,
-        (name, pool): (Option<&str>, Option<&str>),
-    ) -> Result<Operation> {
-        let mut call = self.call(Method::POST, to).deadline(TRANSFER);
+    async fn import(&self, to: Path, payload: Payload, name: Option<&str>, pool: Option<&str>) -> Result<Operation> {
+        let mut call = self.call(Method::POST, to).deadline(TRANSFER_TIMEOUT);
         for (header, value) in
             [("x-incus-name", name), ("x-incus-pool", pool), ("x-lxd-name", name), ("x-lxd-pool", pool)]
         {

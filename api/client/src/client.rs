@@ -68,7 +68,7 @@ impl Client {
         Self { transport: Arc::new(Transport::new(endpoint, credential)), project: None, target: None }
     }
 
-    /// The same client, with connections of its own, whose work `observer` sees.
+    /// Returns the same client with separate connections, which reports requests and warnings to `observer`.
     pub fn observed(&self, observer: Arc<dyn Observer>) -> Self {
         Self { transport: Arc::new(self.transport.observed(observer)), ..self.clone() }
     }
@@ -181,7 +181,7 @@ impl Client {
         self.started(call).await
     }
 
-    /// Sends a request that always starts an operation, and returns that.
+    /// Sends a request that always starts an operation, and returns the operation.
     pub(crate) async fn started(&self, call: Call) -> Result<Operation> {
         let doing = call.doing();
         match Self::submitted(&self.reply(call).await?)? {

@@ -94,8 +94,8 @@ impl Client {
         self.apply(Method::POST, members().segment(name), Some(&body)).await
     }
 
-    /// Starts to move the instances of a member away (`evacuate`, with a mode) or back (`restore`), or has others take over
-    /// from a lost one (`fence`). With a `plan`, it does that or nothing.
+    /// Starts to move the instances of a member away (`evacuate`, with a mode) or back (`restore`), or to fail them
+    /// over (`fence`). With a `plan`, the server does nothing if the plan is out of date.
     pub async fn member_action(
         &self,
         name: &str,

@@ -16,7 +16,7 @@ use crate::identity::Identity;
 use crate::tls;
 
 /// Longest wait for a connection, TLS included.
-const CONNECT: Duration = Duration::from_secs(10);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 const DEFAULT_PORT: u16 = 8443;
 
 /// A byte stream to a member.
@@ -58,7 +58,7 @@ impl Endpoint {
 
     /// Opens a stream, within the connection deadline.
     pub(crate) async fn open(&self) -> Result<Box<dyn Stream>> {
-        let opened = match tokio::time::timeout(CONNECT, self.dial()).await {
+        let opened = match tokio::time::timeout(CONNECT_TIMEOUT, self.dial()).await {
             Ok(opened) => opened,
             Err(_) => Err(io::Error::from(io::ErrorKind::TimedOut)),
         };

@@ -20,16 +20,16 @@ pub enum Error {
     /// An operation failed or was cancelled.
     #[error("{}", operation_text(.0))]
     Operation(Box<Operation>),
-    /// The member no longer knows an operation that it had started, as after a restart. It is unknown how that ended.
+    /// The member no longer knows an operation that it had started, as after a restart. The outcome is unknown.
     #[error("the server was restarted before this finished")]
     Forgotten,
     /// No connection to `target`.
     #[error("cannot connect to {target}")]
     Connect { target: String, source: io::Error },
-    /// The connection failed during `doing`. It is unknown whether the member did it.
+    /// The connection failed during the request `doing`. It is unknown whether the member executed it.
     #[error("{doing}: the connection failed")]
     Transport { doing: String, source: Cause },
-    /// No response in time. It is unknown whether the member did it.
+    /// No response in time. It is unknown whether the member executed the request.
     #[error("{doing}: no response within {} s", after.as_secs())]
     Deadline { doing: String, after: Duration },
     /// The response does not conform to the API.
@@ -58,7 +58,7 @@ impl Error {
 
     pub(crate) fn transport(doing: impl Into<String>, source: impl Into<Cause>) -> Self {
         let source: Cause = source.into();
-        // The TLS library explains this to programmers.
+        // Replace the TLS library's message for an unexpected EOF, which is written for programmers.
         let source: Cause = if is_cut_off(&*source) {
             "the server closed the connection, possibly for a restart".into()
         } else {
@@ -102,7 +102,7 @@ impl Error {
             Self::Api { code: 412, .. } => {
                 Some("it was changed by somebody else in the meantime: check it and try again".to_owned())
             }
-            // Others are about one member, such as a pool whose disk is missing, and say so.
+            // Other 503 errors concern one member, such as a pool with a missing disk, and need no hint.
             Self::Api { code: 503, text } if ["leader", "quorum"].iter().any(|word| text.contains(word)) => {
                 Some("the cluster may be electing a leader: try again, or check `basalt cluster list`".to_owned())
             }
@@ -116,7 +116,7 @@ impl Error {
     }
 }
 
-/// Whether the other side ended a connection in the middle.
+/// Whether the peer closed the connection unexpectedly.
 fn is_cut_off(error: &(dyn std::error::Error + 'static)) -> bool {
     let mut next = Some(error);
     while let Some(cause) = next {

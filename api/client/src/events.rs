@@ -14,7 +14,7 @@ use crate::path::Path;
 use crate::transport::WebSocket;
 
 /// A connection without a frame for this long is dead: members ping every 10 s.
-const SILENCE: Duration = Duration::from_secs(45);
+const IDLE_TIMEOUT: Duration = Duration::from_secs(45);
 
 /// A stream of events, or of other JSON messages. Dropping it ends it.
 pub struct Events<T = Event> {
@@ -49,9 +49,9 @@ impl<T: DeserializeOwned> Events<T> {
     /// The next event; `None` when the member closed the stream. Cancel-safe.
     pub async fn next(&mut self) -> Option<Result<T>> {
         loop {
-            let message = match tokio::time::timeout(SILENCE, self.socket.next()).await {
+            let message = match tokio::time::timeout(IDLE_TIMEOUT, self.socket.next()).await {
                 Ok(message) => message?,
-                Err(_) => return Some(Err(Error::Deadline { doing: "events".to_owned(), after: SILENCE })),
+                Err(_) => return Some(Err(Error::Deadline { doing: "events".to_owned(), after: IDLE_TIMEOUT })),
             };
             match message {
                 Ok(Message::Text(text)) => {

@@ -16,13 +16,13 @@ use crate::error::{Error, Result};
 use crate::path::Path;
 use crate::response::Raw;
 use crate::transport::{Connection, Payload, StreamedResponse};
-use crate::upload::{self, Builder, Progress, TRANSFER};
+use crate::upload::{self, Builder, Progress, TRANSFER_TIMEOUT};
 
 /// Largest list of names and longest symlink target, in bytes.
-const SMALL: usize = 128 << 20;
-pub(crate) const OCTETS: HeaderValue = HeaderValue::from_static("application/octet-stream");
+const MAX_BUFFERED_SIZE: usize = 128 << 20;
+pub(crate) const OCTET_STREAM: HeaderValue = HeaderValue::from_static("application/octet-stream");
 
-/// Whose files they are.
+/// The file system that a path refers to.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Tree {
     Instance(String),
@@ -48,7 +48,7 @@ pub enum Tree {
 pub enum Links {
     /// The link itself.
     Keep,
-    /// What the link leads to inside the guest.
+    /// The target of the link, resolved inside the guest.
     Follow,
 }
 
@@ -64,7 +64,7 @@ pub struct RemoteFile {
 /// The content of a file of a guest or volume.
 #[derive(Debug)]
 pub enum Content {
-    /// The names in it, sorted, and encoded by [`basalt_types::file_name`].
+    /// The sorted entry names, encoded by [`basalt_types::file_name`].
     Directory(Vec<String>),
     /// The target of the link.
     Symlink(Vec<u8>),
@@ -116,7 +116,7 @@ pub enum Source {
     Bytes(Vec<u8>),
     /// A file on this host.
     File(PathBuf),
-    /// Everything that can be read from this.
+    /// The content of a stream, up to its end.
     Reader(Box<dyn AsyncRead + Send + Unpin>),
 }
 
@@ -139,10 +139,10 @@ impl Source {
     pub(crate) async fn payload(self, progress: Progress) -> Result<Payload> {
         Ok(match self {
             Self::Directory => Payload::Empty,
-            Self::Symlink(target) => Payload::Bytes(target.into(), OCTETS),
-            Self::Bytes(bytes) => Payload::Bytes(bytes.into(), OCTETS),
-            Self::File(local) => Payload::Stream(Builder::new().file(&local)?.finish(progress), OCTETS),
-            Self::Reader(reader) => Payload::Stream(upload::reader(reader), OCTETS),
+            Self::Symlink(target) => Payload::Bytes(target.into(), OCTET_STREAM),
+            Self::Bytes(bytes) => Payload::Bytes(bytes.into(), OCTET_STREAM),
+            Self::File(local) => Payload::Stream(Builder::new().file(&local)?.finish(progress), OCTET_STREAM),
+            Self::Reader(reader) => Payload::Stream(upload::reader(reader), OCTET_STREAM),
         })
     }
 }
@@ -186,7 +186,7 @@ impl Client {
         let mut call = self.call(Method::GET, path(tree, file).with_some("follow", follow));
         if matches!(tree, Tree::Backup { .. }) {
             // The member may have to read the entire backup first.
-            call = call.deadline(TRANSFER);
+            call = call.deadline(TRANSFER_TIMEOUT);
         }
         let doing = call.doing();
         let response = self.transport.streamed(call).await?;
@@ -200,14 +200,14 @@ impl Client {
         };
         let content = match header(&response.headers, "type") {
             Some("directory") => {
-                let (headers, body) = small(response, &doing).await?;
+                let (headers, body) = read_buffered(response, &doing).await?;
                 let response = Raw { status: http::StatusCode::OK, headers, body };
                 Content::Directory(Reply::open(doing, &response)?.metadata()?)
             }
             Some("symlink") if links == Links::Follow => {
                 return Err(Error::protocol(doing, "the member is too old to follow symbolic links: upgrade it"));
             }
-            Some("symlink") => Content::Symlink(small(response, &doing).await?.1.to_vec()),
+            Some("symlink") => Content::Symlink(read_buffered(response, &doing).await?.1.to_vec()),
             Some("file") => Content::File(download(response, doing)),
             other => return Err(Error::protocol(doing, format!("unknown file type {other:?}"))),
         };
@@ -220,7 +220,7 @@ impl Client {
     /// When it cannot be written. An interrupted transfer leaves the file unchanged.
     pub async fn write_file(&self, tree: &Tree, file: &str, new: NewFile, progress: Progress) -> Result<()> {
         let NewFile { attributes, source } = new;
-        let mut call = self.call(Method::POST, path(tree, file)).deadline(TRANSFER);
+        let mut call = self.call(Method::POST, path(tree, file)).deadline(TRANSFER_TIMEOUT);
         call = call.header(HeaderName::from_static("x-incus-type"), HeaderValue::from_static(source.kind()));
         let mode = attributes.mode.map(|mode| format!("{mode:04o}"));
         let uid = attributes.uid.map(|v| v.to_string());
@@ -248,8 +248,8 @@ fn header<'a>(headers: &'a HeaderMap, name: &str) -> Option<&'a str> {
     headers.get(format!("x-incus-{name}"))?.to_str().ok()
 }
 
-async fn small(response: StreamedResponse, doing: &str) -> Result<(HeaderMap, Bytes)> {
-    let body = Limited::new(response.body, SMALL).collect().await;
+async fn read_buffered(response: StreamedResponse, doing: &str) -> Result<(HeaderMap, Bytes)> {
+    let body = Limited::new(response.body, MAX_BUFFERED_SIZE).collect().await;
     Ok((response.headers, body.map_err(|e| Error::transport(doing, e))?.to_bytes()))
 }
 

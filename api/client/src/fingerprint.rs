@@ -1,4 +1,4 @@
-//! Fingerprints of certificates: members and clients know each other by them.
+//! Certificate fingerprints, by which members and clients identify each other.
 
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject;

@@ -47,8 +47,9 @@ impl Identity {
 
     /// Creates a self-signed P-256 certificate for `name`, and returns its key as PEM too.
     pub fn generate(name: &str) -> Result<(Self, String)> {
-        let made = generate(name).map_err(|e| Error::Invalid(format!("client certificate for {name:?}: {e}")))?;
-        Ok((Self::from_pem(&made.0, &made.1)?, made.1))
+        let (certificate_pem, key_pem) =
+            generate(name).map_err(|e| Error::Invalid(format!("client certificate for {name:?}: {e}")))?;
+        Ok((Self::from_pem(&certificate_pem, &key_pem)?, key_pem))
     }
 
     /// Loads `client.crt` and `client.key` from `directory`, and creates them if they do not exist.
@@ -56,16 +57,17 @@ impl Identity {
         let certificate = directory.join(CERTIFICATE);
         let key = directory.join(KEY);
         match read(&certificate) {
-            Ok(pem) => Self::from_pem(&pem, &read(&key).map_err(|e| at("read", &key, e))?),
+            Ok(pem) => Self::from_pem(&pem, &read(&key).map_err(|e| io_error("read", &key, e))?),
             Err(error) if error.kind() == io::ErrorKind::NotFound => {
                 let (identity, key_pem) = Self::generate(name)?;
-                std::fs::create_dir_all(directory).map_err(|e| at("create", directory, e))?;
-                // The key first: the next call would take a certificate without a key for a complete pair.
-                write_private(&key, &key_pem).map_err(|e| at("write", &key, e))?;
-                write_private(&certificate, &identity.certificate_pem).map_err(|e| at("write", &certificate, e))?;
+                std::fs::create_dir_all(directory).map_err(|e| io_error("create", directory, e))?;
+                // Write the key first: the next call assumes that the pair is complete if the certificate exists.
+                write_private(&key, &key_pem).map_err(|e| io_error("write", &key, e))?;
+                write_private(&certificate, &identity.certificate_pem)
+                    .map_err(|e| io_error("write", &certificate, e))?;
                 Ok(identity)
             }
-            Err(error) => Err(at("read", &certificate, error)),
+            Err(error) => Err(io_error("read", &certificate, error)),
         }
     }
 
@@ -92,7 +94,7 @@ fn read(path: &Path) -> io::Result<String> {
     basalt_text::read(path)
 }
 
-fn at(verb: &str, path: &Path, source: io::Error) -> Error {
+fn io_error(verb: &str, path: &Path, source: io::Error) -> Error {
     Error::Io { doing: format!("{verb} {}", path.display()), source }
 }
 

@@ -22,7 +22,7 @@ use crate::client::{Client, Tagged};
 use crate::error::{Error, Result};
 use crate::path::{Path, escape};
 use crate::transport::{Connection, DEFAULT_DEADLINE, Payload, StreamedResponse};
-use crate::upload::{self, Builder, DEPTH, Progress, TRANSFER, header};
+use crate::upload::{self, Builder, Progress, QUEUE_DEPTH, TRANSFER_TIMEOUT, header};
 
 /// The files of an image to upload.
 #[derive(Debug, Clone)]
@@ -84,7 +84,7 @@ impl Client {
     }
 
     /// Images of all projects.
-    pub async fn images_of_all(&self) -> Result<Vec<Image>> {
+    pub async fn images_of_all_projects(&self) -> Result<Vec<Image>> {
         let all = Path::of("images").with("recursion", "1").with("all-projects", "true");
         self.in_project(None).get(all).await
     }
@@ -117,7 +117,7 @@ impl Client {
                 (body, format!("multipart/form-data; boundary={boundary}"), file_name(metadata))
             }
         };
-        let mut call = self.call(Method::POST, Path::of("images")).deadline(TRANSFER);
+        let mut call = self.call(Method::POST, Path::of("images")).deadline(TRANSFER_TIMEOUT);
         call.payload = Payload::Stream(body.finish(progress), header(&kind)?);
         call = call.header(HeaderName::from_static("x-incus-filename"), header(&filename)?);
         if wanted.public {
@@ -134,9 +134,9 @@ impl Client {
         self.start(Method::POST, Path::of("images"), Some(wanted)).await
     }
 
-    /// Downloads the files of an image and returns their paths, the metadata or the unified archive first. `place`
-    /// gives the path of a file from the name that the member proposes, and from its number if there are several. The
-    /// files are there only when all are complete.
+    /// Downloads the files of an image and returns their paths, the metadata or the unified archive first. `place` maps
+    /// the proposed file name, and its index if there are several files, to a path. The files appear only when all are
+    /// complete.
     pub async fn download_image(
         &self,
         fingerprint: &str,
@@ -198,9 +198,9 @@ fn file_name(path: &FilePath) -> String {
 }
 
 /// The file name that a member proposed, reduced to its last part: it must not lead out of the directory.
-pub(crate) fn safe_name(proposed: &str, otherwise: &str) -> String {
+pub(crate) fn safe_name(proposed: &str, fallback: &str) -> String {
     let name = FilePath::new(proposed).file_name().and_then(|name| name.to_str());
-    name.filter(|name| !name.starts_with('.')).unwrap_or(otherwise).to_owned()
+    name.filter(|name| !name.starts_with('.')).unwrap_or(fallback).to_owned()
 }
 
 fn urlencoded(map: &Map) -> String {
@@ -237,16 +237,16 @@ pub(crate) fn chunks(
 async fn save_parts<S>(
     mut reader: multipart::Reader<S, impl Fn(&str) -> Error>,
     place: impl Fn(&str, Option<usize>) -> PathBuf,
-    otherwise: &str,
+    fallback: &str,
 ) -> Result<Vec<PathBuf>>
 where
     S: Stream<Item = Result<Bytes>> + Unpin,
 {
     let mut files = Vec::new();
     while let Some(part) = reader.part().await? {
-        let otherwise = format!("{otherwise}.{}", safe_name(&part.name, "part"));
-        let name = safe_name(part.filename.as_deref().unwrap_or_default(), &otherwise);
-        let mut file = Partial::create(place(&name, Some(files.len()))).await?;
+        let fallback = format!("{fallback}.{}", safe_name(&part.name, "part"));
+        let name = safe_name(part.filename.as_deref().unwrap_or_default(), &fallback);
+        let mut file = PartialFile::create(place(&name, Some(files.len()))).await?;
         while let Some(bytes) = reader.chunk().await? {
             file.write(bytes).await?;
         }
@@ -259,51 +259,51 @@ where
     Ok(paths)
 }
 
-/// Saves a file, which is there only when it is complete.
+/// Saves a stream to a file, which appears only when it is complete.
 pub(crate) async fn save(mut chunks: impl Stream<Item = Result<Bytes>> + Unpin, path: PathBuf) -> Result<PathBuf> {
-    let mut file = Partial::create(path).await?;
+    let mut file = PartialFile::create(path).await?;
     while let Some(bytes) = chunks.next().await {
         file.write(bytes?).await?;
     }
     file.finish().await
 }
 
-/// A file that is not complete yet. It has another name until then, and is removed when the download fails. A thread
-/// writes it while more arrives.
-struct Partial {
+/// A file that is being downloaded. It has a temporary name until it is complete, and is removed if the download fails.
+/// A separate thread writes it while more data arrives.
+struct PartialFile {
     /// None once everything was passed to the writer.
     chunks: Option<mpsc::Sender<Bytes>>,
     writer: JoinHandle<std::io::Result<()>>,
-    at: PathBuf,
+    temporary: PathBuf,
     path: PathBuf,
 }
 
-impl Partial {
+impl PartialFile {
     async fn create(path: PathBuf) -> Result<Self> {
         if path.symlink_metadata().is_ok() {
             let why = "the file already exists: remove it, or choose another name";
-            return Err(writing(&path, std::io::Error::new(ErrorKind::AlreadyExists, why)));
+            return Err(write_error(&path, std::io::Error::new(ErrorKind::AlreadyExists, why)));
         }
-        let at = path.with_file_name(format!(".{}.partial", file_name(&path)));
-        // A killed program leaves its file behind.
-        match std::fs::remove_file(&at) {
-            Err(error) if error.kind() != ErrorKind::NotFound => return Err(writing(&at, error)),
+        let temporary = path.with_file_name(format!(".{}.partial", file_name(&path)));
+        // Remove the temporary file that a killed process may have left behind.
+        match std::fs::remove_file(&temporary) {
+            Err(error) if error.kind() != ErrorKind::NotFound => return Err(write_error(&temporary, error)),
             Ok(()) | Err(_) => {}
         }
-        // Exports hold the data of guests, and so may images.
-        let created = File::options().write(true).create_new(true).mode(0o600).open(&at);
-        let mut file = created.map_err(|source| writing(&at, source))?;
+        // Exports and images may contain guest data, so only the owner may read the file.
+        let created = File::options().write(true).create_new(true).mode(0o600).open(&temporary);
+        let mut file = created.map_err(|source| write_error(&temporary, source))?;
         // Freeing a large block raises glibc's trim threshold (see mallopt(3)). Otherwise, the memory of each chunk is
         // returned to the kernel and faulted in again.
-        drop(std::hint::black_box(Vec::<u8>::with_capacity(DEPTH << 20)));
-        let (chunks, mut received) = mpsc::channel::<Bytes>(DEPTH);
+        drop(std::hint::black_box(Vec::<u8>::with_capacity(QUEUE_DEPTH << 20)));
+        let (chunks, mut received) = mpsc::channel::<Bytes>(QUEUE_DEPTH);
         let writer = tokio::task::spawn_blocking(move || {
             while let Some(bytes) = received.blocking_recv() {
                 file.write_all(&bytes)?;
             }
             Ok(())
         });
-        Ok(Self { chunks: Some(chunks), writer, at, path })
+        Ok(Self { chunks: Some(chunks), writer, temporary, path })
     }
 
     async fn write(&mut self, bytes: Bytes) -> Result<()> {
@@ -319,24 +319,24 @@ impl Partial {
     async fn written(&mut self) -> Result<()> {
         self.chunks = None;
         let written = (&mut self.writer).await.unwrap_or_else(|panicked| Err(std::io::Error::other(panicked)));
-        written.map_err(|source| writing(&self.path, source))
+        written.map_err(|source| write_error(&self.path, source))
     }
 
     async fn finish(mut self) -> Result<PathBuf> {
         self.written().await?;
-        let failed = |source| writing(&self.path, source);
-        std::fs::rename(&self.at, &self.path).map_err(failed)?;
+        let failed = |source| write_error(&self.path, source);
+        std::fs::rename(&self.temporary, &self.path).map_err(failed)?;
         Ok(self.path.clone())
     }
 }
 
-impl Drop for Partial {
+impl Drop for PartialFile {
     fn drop(&mut self) {
-        // It is gone if it was complete.
-        let _ = std::fs::remove_file(&self.at);
+        // This fails harmlessly if `finish` has renamed the file.
+        let _ = std::fs::remove_file(&self.temporary);
     }
 }
 
-fn writing(path: &FilePath, source: std::io::Error) -> Error {
+fn write_error(path: &FilePath, source: std::io::Error) -> Error {
     Error::Io { doing: format!("write {}", path.display()), source }
 }

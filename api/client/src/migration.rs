@@ -1,5 +1,5 @@
-//! Copies between two clusters, which may also be servers of LXD or Incus: an operation of each. One connects to the other,
-//! or this client connects both.
+//! Copies between two clusters, which may also be LXD or Incus servers. Each side runs an operation. One side connects
+//! to the other, or this client relays between them.
 
 use std::future::ready;
 
@@ -13,12 +13,12 @@ use crate::error::{Error, Result};
 use crate::path::Path;
 use crate::transport::WebSocket;
 
-/// The websockets of such an operation.
-const NAMES: [&str; 2] = ["control", "fs"];
+/// Names of the websockets of a migration operation.
+const SOCKET_NAMES: [&str; 2] = ["control", "fs"];
 
 impl Client {
-    /// Describes an operation of this cluster to another one: once for each address at which it may be reached.
-    pub async fn waiting(&self, operation: &Operation) -> Result<Vec<Target>> {
+    /// Returns the details that another cluster needs to connect to `operation`: one entry for each address.
+    pub async fn migration_targets(&self, operation: &Operation) -> Result<Vec<Target>> {
         let secrets = secrets(operation)?;
         let environment = self.at(None).server().await?.value.environment.unwrap_or_default();
         let endpoint = self.endpoint();
@@ -41,18 +41,18 @@ impl Client {
     /// Connects an operation of this cluster with one of another cluster, until both have closed their websockets.
     pub async fn relay(&self, operation: &Operation, other: &Client, theirs: &Operation) -> Result<()> {
         let mut pairs = Vec::new();
-        for name in NAMES {
+        for name in SOCKET_NAMES {
             let near = self.transport.websocket(&socket_path(operation, name)?).await?;
             pairs.push((near, other.transport.websocket(&socket_path(theirs, name)?).await?));
         }
-        futures_util::future::join_all(pairs.into_iter().map(|(near, far)| join(near, far))).await;
+        futures_util::future::join_all(pairs.into_iter().map(|(near, far)| relay_sockets(near, far))).await;
         Ok(())
     }
 }
 
-/// Passes on all messages in both directions, and that one side has gone: Incus waits for that. The operations know how it
-/// went.
-async fn join(near: WebSocket, far: WebSocket) {
+/// Forwards messages in both directions, and closes each socket when the other one closes, which Incus waits for.
+/// Errors are ignored, because the operations report the outcome.
+async fn relay_sockets(near: WebSocket, far: WebSocket) {
     let (to_near, from_near) = near.split();
     let (to_far, from_far) = far.split();
     // After an error, `forward` would not close the other side.
@@ -67,7 +67,7 @@ fn secrets(operation: &Operation) -> Result<Map> {
         Some((name.to_owned(), found.to_owned()))
     };
     let missing = || Error::protocol("copy", "the operation has no websockets for another cluster");
-    NAMES.into_iter().map(secret).collect::<Option<Map>>().ok_or_else(missing)
+    SOCKET_NAMES.into_iter().map(secret).collect::<Option<Map>>().ok_or_else(missing)
 }
 
 fn socket_path(operation: &Operation, name: &str) -> Result<String> {

@@ -1,4 +1,4 @@
-//! Moves of instances: those in progress, plans of others, and moves that even out the use of the members.
+//! Instance moves: listing and cancelling them, planning them, and rebalancing the cluster.
 
 use basalt_types::cluster::{MemberStatePost, RebalancePost};
 use basalt_types::instance::Rename;
@@ -23,7 +23,7 @@ impl Client {
     pub async fn migrations(&self, all_projects: bool) -> Result<Vec<Migration>> {
         let list = moves().with("recursion", "1");
         match all_projects {
-            // Such a list must not have the parameter `project`.
+            // A list of all projects must not have the parameter `project`.
             true => self.in_project(None).get(list.with("all-projects", "true")).await,
             false => self.get(list).await,
         }
@@ -34,7 +34,7 @@ impl Client {
         self.get(moves().segment(instance)).await
     }
 
-    /// Ends the move of an instance, which stays where it is.
+    /// Cancels the move of an instance, which stays on its source member.
     pub async fn cancel_migration(&self, instance: &str) -> Result<()> {
         self.apply(Method::DELETE, moves().segment(instance), None::<&()>).await
     }
@@ -55,7 +55,7 @@ impl Client {
         self.plan_action(member, "restore", "").await
     }
 
-    /// What would become of each instance of a lost member if that was fenced.
+    /// What fencing a lost member would do to each of its instances.
     pub async fn plan_fence(&self, member: &str) -> Result<Vec<Plan>> {
         self.plan_action(member, "fence", "").await
     }

@@ -1,4 +1,4 @@
-//! What a caller can see of a client's work besides its results: each request, and warnings of members.
+//! Reports a client's requests, and the warnings of members, to an observer.
 
 use std::fmt;
 use std::time::{Duration, Instant};
@@ -9,10 +9,10 @@ use http::{HeaderMap, Method, StatusCode};
 
 use crate::path::without_secrets;
 
-/// Sees the work of a client. It is called from the client's tasks, so it must not block.
+/// Receives the requests and warnings of a client. It is called from the client's tasks, so it must not block.
 pub trait Observer: fmt::Debug + Send + Sync {
-    /// A member did what was asked, but has a warning: another member may not have applied the change yet. The same
-    /// warning may come several times.
+    /// A request succeeded with a warning, for example that another member has not applied the change yet. The same
+    /// warning may be reported several times.
     fn warning(&self, text: &str);
 
     /// A request has ended.
@@ -31,8 +31,8 @@ pub struct Exchange<'a> {
     pub time: Duration,
 }
 
-/// A request in progress. The observer hears of it when this is dropped.
-pub(crate) struct Watch<'a> {
+/// A request in progress. Dropping it reports the request to the observer.
+pub(crate) struct RequestTimer<'a> {
     observer: &'a dyn Observer,
     method: Method,
     path: String,
@@ -40,7 +40,7 @@ pub(crate) struct Watch<'a> {
     answered: Option<(StatusCode, Duration)>,
 }
 
-impl<'a> Watch<'a> {
+impl<'a> RequestTimer<'a> {
     pub(crate) fn start(observer: &'a dyn Observer, method: &Method, path: &str) -> Self {
         let method = method.clone();
         let path = without_secrets(path);
@@ -53,7 +53,7 @@ impl<'a> Watch<'a> {
     }
 }
 
-impl Drop for Watch<'_> {
+impl Drop for RequestTimer<'_> {
     fn drop(&mut self) {
         let (status, time) = match self.answered {
             Some((status, time)) => (Some(status), time),
@@ -81,7 +81,7 @@ pub(crate) fn warnings(headers: &HeaderMap) -> Vec<String> {
     texts
 }
 
-/// The text up to the closing quote, and what follows that.
+/// Unescapes a quoted string up to its closing quote. Returns it and the remaining text.
 fn unquoted(quoted: &str) -> (String, &str) {
     let mut text = String::new();
     let mut rest = quoted.chars();
@@ -95,7 +95,7 @@ fn unquoted(quoted: &str) -> (String, &str) {
     (text, rest.as_str())
 }
 
-/// The warning of a finished operation. Its metadata has what a header says about other changes.
+/// Returns the warning in the metadata of a finished operation, which takes the place of the `Warning` header.
 pub(crate) fn warning_of(operation: &Operation) -> Option<&str> {
     operation.metadata.as_ref()?.get("warning")?.as_str()
 }

@@ -16,12 +16,12 @@ use crate::observe;
 use crate::path::Path;
 
 /// Length of one wait request, and the extra time for its response.
-const ROUND: Duration = Duration::from_secs(30);
-const GRACE: Duration = Duration::from_secs(30);
-/// Wait requests that may fail in a row.
-const TRIES: u32 = 5;
-/// How Incus 6.0 ends a wait request while the operation is still running.
-const ROUND_OVER: &str = "context deadline exceeded";
+const POLL_TIMEOUT: Duration = Duration::from_secs(30);
+const RESPONSE_GRACE: Duration = Duration::from_secs(30);
+/// Number of consecutive failed wait requests after which the wait fails.
+const MAX_FAILURES: u32 = 5;
+/// The error text with which Incus 6.0 ends a wait request while the operation is still running.
+const POLL_EXPIRED: &str = "context deadline exceeded";
 
 impl Client {
     /// Any member finds an operation by its id alone, and a target would send the request to the wrong one.
@@ -38,7 +38,7 @@ impl Client {
     pub async fn operations(&self, all_projects: bool) -> Result<Vec<Operation>> {
         let list = Path::of("operations").with("recursion", "1");
         let by_status: BTreeMap<String, Vec<Operation>> = match all_projects {
-            // Such a list must not have the parameter `project`.
+            // A list of all projects must not have the parameter `project`.
             true => self.in_project(None).get(list.with("all-projects", "true")).await?,
             false => self.get(list).await?,
         };
@@ -53,7 +53,7 @@ impl Client {
     /// Waits until the operation has finished. If it failed or was cancelled, returns [`Error::Operation`], and if its
     /// member was restarted meanwhile, [`Error::Forgotten`].
     pub async fn wait(&self, operation: &Operation) -> Result<Operation> {
-        let mut broken = 0;
+        let mut failures = 0;
         loop {
             match self.wait_round(&operation.id).await {
                 Ok(now) if now.is_final() => {
@@ -62,14 +62,14 @@ impl Client {
                     }
                     return ended(now);
                 }
-                Ok(_) => broken = 0,
-                Err(Error::Api { text, .. }) if text == ROUND_OVER => broken = 0,
+                Ok(_) => failures = 0,
+                Err(Error::Api { text, .. }) if text == POLL_EXPIRED => failures = 0,
                 Err(error @ (Error::Transport { .. } | Error::Deadline { .. } | Error::Connect { .. })) => {
-                    broken += 1;
-                    if broken >= TRIES {
+                    failures += 1;
+                    if failures >= MAX_FAILURES {
                         return Err(error);
                     }
-                    tokio::time::sleep(Duration::from_millis(300) * broken).await;
+                    tokio::time::sleep(Duration::from_millis(300) * failures).await;
                 }
                 Err(error) if error.is_not_found() => return Err(Error::Forgotten),
                 Err(error) => return Err(error),
@@ -78,9 +78,10 @@ impl Client {
     }
 
     async fn wait_round(&self, id: &str) -> Result<Operation> {
-        let path = Path::of("operations").segment(id).segment("wait").with("timeout", &ROUND.as_secs().to_string());
+        let path =
+            Path::of("operations").segment(id).segment("wait").with("timeout", &POLL_TIMEOUT.as_secs().to_string());
         let client = self.without_target();
-        client.reply(client.call(Method::GET, path).deadline(ROUND + GRACE)).await?.metadata()
+        client.reply(client.call(Method::GET, path).deadline(POLL_TIMEOUT + RESPONSE_GRACE)).await?.metadata()
     }
 
     /// Waits like [`Self::wait`], and calls `progress` with each update of the operation.

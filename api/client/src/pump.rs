@@ -12,7 +12,7 @@ use crate::error::{Error, Result};
 use crate::transport::WebSocket;
 
 /// Largest frame, in bytes.
-const FRAME: usize = 64 << 10;
+const MAX_FRAME_SIZE: usize = 64 << 10;
 
 pub(crate) type Sink = SplitSink<WebSocket, Message>;
 pub(crate) type Source = SplitStream<WebSocket>;
@@ -45,7 +45,7 @@ impl Control {
 /// Sends all of `input`, then the end marker. It is no error when the member closes the socket: the program reads no
 /// more.
 pub(crate) async fn send<I: AsyncRead + Unpin>(mut input: I, sink: &mut Sink) -> Result<()> {
-    let mut buffer = vec![0; FRAME];
+    let mut buffer = vec![0; MAX_FRAME_SIZE];
     loop {
         let length =
             input.read(&mut buffer).await.map_err(|source| Error::Io { doing: "read the input".to_owned(), source })?;
@@ -77,7 +77,7 @@ pub(crate) async fn receive<O: AsyncWrite + Unpin>(source: &mut Source, mut outp
     output.flush().await.map_err(failed)
 }
 
-/// Reads from a socket that only sends data, because pings are answered while reading.
+/// Reads from a socket on which this client only sends data, because pings are answered only while reading.
 pub(crate) async fn answer_pings(source: &mut Source) {
     while let Some(Ok(message)) = source.next().await {
         if message.is_close() {
@@ -90,14 +90,14 @@ pub(crate) async fn answer_pings(source: &mut Source) {
 /// the program when its control socket closes.
 pub(crate) async fn control(socket: WebSocket, mut wanted: mpsc::Receiver<Control>) {
     let (mut sink, mut source) = socket.split();
-    let pass_on = async {
+    let forward = async {
         while let Some(control) = wanted.recv().await {
             if sink.send(Message::text(control.message())).await.is_err() {
                 return;
             }
         }
     };
-    tokio::join!(pass_on, answer_pings(&mut source));
+    tokio::join!(forward, answer_pings(&mut source));
 }
 
 #[cfg(test)]

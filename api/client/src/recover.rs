@@ -9,19 +9,19 @@ use crate::client::{Client, encode};
 use crate::error::Result;
 use crate::path::Path;
 
-/// Each volume may have to be mounted, on each member.
-const SEARCH: Duration = Duration::from_secs(20 * 60);
-const IMPORT: Duration = Duration::from_secs(3 * 3600);
+/// Timeout of the scan, in which each member may have to mount every volume.
+const SCAN_TIMEOUT: Duration = Duration::from_secs(20 * 60);
+const IMPORT_TIMEOUT: Duration = Duration::from_secs(3 * 3600);
 
 impl Client {
-    /// Looks for such volumes in the pools of all members. Brings nothing back.
+    /// Scans the pools of all members for unknown volumes, without importing them.
     pub async fn find_lost(&self, wanted: &Post) -> Result<Findings> {
-        self.recovery("/internal/recover/validate", wanted, SEARCH).await
+        self.recovery("/internal/recover/validate", wanted, SCAN_TIMEOUT).await
     }
 
-    /// Brings them back, and returns what it has found.
+    /// Imports the unknown volumes, and returns the result of the scan.
     pub async fn recover(&self, wanted: &Post) -> Result<Findings> {
-        self.recovery("/internal/recover/import", wanted, IMPORT).await
+        self.recovery("/internal/recover/import", wanted, IMPORT_TIMEOUT).await
     }
 
     async fn recovery(&self, path: &str, wanted: &Post, deadline: Duration) -> Result<Findings> {

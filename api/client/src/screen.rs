@@ -60,20 +60,17 @@ impl Screen {
     }
 
     /// Like [`Self::serve`], on a TCP port.
-    ///
-    /// # Errors
-    /// A connection cannot be accepted, or the member refuses it.
     pub async fn serve_port(self, listener: &TcpListener) -> Result<()> {
         let accept = || async {
             let (viewer, _) = listener.accept().await?;
-            // Keys and movements of the mouse are a few bytes each.
+            // Key presses and mouse movements are only a few bytes each, and must not be delayed.
             viewer.set_nodelay(true)?;
             Ok(viewer)
         };
         self.serve_each(accept).await
     }
 
-    /// `accept` must be cancel-safe.
+    /// Serves each connection that `accept` returns. `accept` must be cancel-safe.
     async fn serve_each<F, S>(self, accept: impl Fn() -> F) -> Result<()>
     where
         F: Future<Output = io::Result<S>>,

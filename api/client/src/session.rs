@@ -5,8 +5,8 @@
 //!  pipes      local in ──> 0     1 ──> local out     2 ──> local err
 //! ```
 //!
-//! The program has ended when all outputs have (each with an empty text frame) and its operation is final. Dropping a
-//! session closes the sockets, and the member then kills the program.
+//! The program has ended when each output has sent an empty text frame and the operation is final. Dropping a session
+//! closes the sockets, and the member then kills the program.
 
 use std::future::pending;
 
@@ -50,7 +50,7 @@ impl Session {
         let opened = try_join_all(paths.iter().map(|path| client.transport.websocket(path))).await;
         let mut sockets = match opened {
             Ok(sockets) => sockets.into_iter(),
-            Err(error) => return Err(reason(&client, &operation, error).await),
+            Err(error) => return Err(explain_attach_error(&client, &operation, error).await),
         };
         let mut next = || sockets.next().expect("one socket per name");
         let control = next();
@@ -119,10 +119,16 @@ async fn drive(
     let main = async {
         match outputs.await {
             Ok(()) => ended.await,
-            // The connection may have been lost because the program has failed. If it has not, a script would take a part of its
-            // output for the whole.
+            // If the program failed, report its result, which may explain the lost connection. If it succeeded, report
+            // the lost connection, or a script would accept truncated output.
             Err(lost @ Error::Transport { .. }) => match ended.await? {
-                ended if ended.metadata.as_ref().and_then(|said| said.get("return")).is_some_and(|code| code == 0) => {
+                ended
+                    if ended
+                        .metadata
+                        .as_ref()
+                        .and_then(|metadata| metadata.get("return"))
+                        .is_some_and(|code| code == 0) =>
+                {
                     Err(lost)
                 }
                 ended => Ok(ended),
@@ -130,7 +136,7 @@ async fn drive(
             Err(error) => Err(error),
         }
     };
-    let beside = async {
+    let background = async {
         let inputs = async {
             match inputs.await {
                 Ok(()) => pending().await,
@@ -149,13 +155,13 @@ async fn drive(
     };
     tokio::select! {
         result = main => result,
-        error = beside => Err(error),
+        error = background => Err(error),
     }
 }
 
 /// Returns why a socket could not be opened: the operation's own error, if the member refused the socket because the
 /// operation has failed meanwhile.
-async fn reason(client: &Client, operation: &Operation, error: Error) -> Error {
+async fn explain_attach_error(client: &Client, operation: &Operation, error: Error) -> Error {
     if error.code().is_none() {
         return error;
     }

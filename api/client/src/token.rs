@@ -17,7 +17,7 @@ use crate::error::{Error, Result};
 /// A token in its text form.
 pub trait Token: Serialize + DeserializeOwned {
     /// Its name in messages.
-    const WHAT: &'static str;
+    const KIND_NAME: &'static str;
 
     /// Whether the fields that this kind of token needs are present.
     fn is_complete(&self) -> bool;
@@ -29,7 +29,7 @@ pub trait Token: Serialize + DeserializeOwned {
 
     /// Reads the text of a token.
     fn decode(text: &str) -> Result<Self> {
-        let bad = |detail: String| Error::Invalid(format!("not a {}: {detail}", Self::WHAT));
+        let bad = |detail: String| Error::Invalid(format!("not a {}: {detail}", Self::KIND_NAME));
         // Ignore whitespace: terminals wrap long tokens.
         let compact: String = basalt_text::trimmed(text).chars().filter(|c| !c.is_whitespace()).collect();
         let bytes = STANDARD.decode(compact).map_err(|e| bad(e.to_string()))?;
@@ -39,7 +39,7 @@ pub trait Token: Serialize + DeserializeOwned {
 }
 
 impl Token for JoinToken {
-    const WHAT: &'static str = "join token";
+    const KIND_NAME: &'static str = "join token";
 
     fn is_complete(&self) -> bool {
         !self.server_name.is_empty() && !self.secret.is_empty() && !self.addresses.is_empty()
@@ -47,7 +47,7 @@ impl Token for JoinToken {
 }
 
 impl Token for AddToken {
-    const WHAT: &'static str = "trust token";
+    const KIND_NAME: &'static str = "trust token";
 
     fn is_complete(&self) -> bool {
         !self.client_name.is_empty() && !self.secret.is_empty() && !self.addresses.is_empty()

@@ -27,13 +27,13 @@ use crate::endpoint::{Endpoint, Stream};
 use crate::envelope;
 use crate::error::{Error, Result};
 use crate::half_closed::HalfClosed;
-use crate::observe::{self, Observer, Watch};
+use crate::observe::{self, Observer, RequestTimer};
 use crate::path::without_secrets;
 use crate::response::Raw;
 
 /// Deadline of calls that transfer no files.
 pub(crate) const DEFAULT_DEADLINE: Duration = Duration::from_secs(60);
-/// Most idle connections for later calls, and how long they stay open.
+/// Maximum number of idle connections, and how long they are kept for reuse.
 const MAX_IDLE: usize = 8;
 const IDLE_TIMEOUT: Duration = Duration::from_secs(15);
 /// Largest response that is read into memory, in bytes.
@@ -83,7 +83,7 @@ impl Call {
         format!("{} {}", self.method, without_secrets(&self.path))
     }
 
-    /// Moves a streamed payload out of the call: it can be sent only once.
+    /// Builds the HTTP request. A streamed payload is moved out of the call, because it can be sent only once.
     fn request(&mut self, host: &str, credential: &HeaderMap) -> Result<Request<Body>> {
         let mut builder = Request::builder().method(&self.method).uri(&self.path);
         builder = builder.header(HOST, host).header(USER_AGENT, AGENT);
@@ -150,7 +150,7 @@ struct Failure {
 /// Connections to one member.
 pub(crate) struct Transport {
     endpoint: Endpoint,
-    /// Headers of every request.
+    /// Authentication headers, sent with every request.
     credential: HeaderMap,
     idle: Mutex<Vec<Connection>>,
     observer: Option<Arc<dyn Observer>>,
@@ -161,7 +161,7 @@ impl Transport {
         Self { endpoint, credential, idle: Mutex::default(), observer: None }
     }
 
-    /// The same transport, with connections of its own, whose work `observer` sees.
+    /// Returns the same transport with separate connections, which reports requests and warnings to `observer`.
     pub(crate) fn observed(&self, observer: Arc<dyn Observer>) -> Self {
         Self { observer: Some(observer), ..Self::new(self.endpoint.clone(), self.credential.clone()) }
     }
@@ -205,15 +205,15 @@ impl Transport {
         Err(envelope::failure(&doing, head.status, &body.to_bytes()))
     }
 
-    /// Passes a warning of the member on.
+    /// Reports a warning of the member to the observer.
     pub(crate) fn warn(&self, text: &str) {
         if let Some(observer) = &self.observer {
             observer.warning(text);
         }
     }
 
-    fn watch(&self, method: &Method, path: &str) -> Option<Watch<'_>> {
-        self.observer.as_deref().map(|observer| Watch::start(observer, method, path))
+    fn watch(&self, method: &Method, path: &str) -> Option<RequestTimer<'_>> {
+        self.observer.as_deref().map(|observer| RequestTimer::start(observer, method, path))
     }
 
     async fn send(&self, call: &mut Call) -> Result<(Response<Incoming>, Connection)> {

@@ -42,7 +42,7 @@ impl Client {
     /// Adds the client certificate of this connection to the trusted ones.
     pub async fn redeem_trust_token(&self, text: &str) -> Result<()> {
         let text = basalt_text::trimmed(text);
-        // Servers of LXD know it as a password.
+        // LXD servers expect the token in `password`.
         let trust_token = text.to_owned();
         let password = text.to_owned();
         let wanted = Post { kind: "client".to_owned(), trust_token, password, ..Post::default() };

@@ -1,4 +1,4 @@
-//! Passes the connections to a local port on to a member.
+//! Forwards connections from a local port to a member.
 
 use tokio::net::TcpListener;
 use tokio::task::JoinSet;
@@ -7,7 +7,7 @@ use crate::client::Client;
 use crate::endpoint::Endpoint;
 use crate::error::{Error, Result};
 
-/// A way to a member over TLS that has no credential: whoever reaches the port is a stranger there.
+/// A TLS tunnel to a member. It adds no credential, so users of the local port must authenticate themselves.
 pub struct Tunnel(Endpoint);
 
 impl std::fmt::Debug for Tunnel {

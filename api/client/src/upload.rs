@@ -19,11 +19,11 @@ use tokio_util::io::ReaderStream;
 use crate::error::{Error, Result};
 use crate::transport::Body;
 
-const CHUNK: usize = 256 << 10;
-/// Chunks of a file between the disk and the network.
-pub(crate) const DEPTH: usize = 8;
+const CHUNK_SIZE: usize = 256 << 10;
+/// Number of file chunks that are buffered between the disk and the network.
+pub(crate) const QUEUE_DEPTH: usize = 8;
 /// Longest transfer of a file.
-pub(crate) const TRANSFER: Duration = Duration::from_secs(6 * 3600);
+pub(crate) const TRANSFER_TIMEOUT: Duration = Duration::from_secs(6 * 3600);
 
 /// Called with `(bytes transferred, total bytes)` during a transfer.
 pub type Progress = Box<dyn FnMut(u64, u64) + Send>;
@@ -56,34 +56,34 @@ impl Builder {
     pub(crate) fn part(self, path: &Path, range: Option<Range<u64>>) -> Result<Self> {
         let failed = |source| Error::Io { doing: format!("read {}", path.display()), source };
         let mut file = File::open(path).map_err(failed)?;
-        let facts = file.metadata().map_err(failed)?;
-        if !facts.is_file() {
+        let metadata = file.metadata().map_err(failed)?;
+        if !metadata.is_file() {
             return Err(Error::Invalid(format!("{} is not a regular file", path.display())));
         }
-        let Range { start, end } = range.unwrap_or(0..facts.len());
+        let Range { start, end } = range.unwrap_or(0..metadata.len());
         let length = end.saturating_sub(start);
         file.seek(SeekFrom::Start(start)).map_err(failed)?;
-        // Keeps to the announced length if the file grows during the upload. If it shrinks, `Counted` fails the
+        // Keeps to the announced length if the file grows during the upload. If it shrinks, `ProgressBody` fails the
         // request.
         let more = read_ahead(file.take(length));
         Ok(Self { chunks: Box::pin(self.chunks.chain(more)), length: self.length + length })
     }
 
     pub(crate) fn finish(self, progress: Progress) -> Body {
-        Counted { chunks: self.chunks, sent: 0, length: self.length, progress }.boxed_unsync()
+        ProgressBody { chunks: self.chunks, sent: 0, length: self.length, progress }.boxed_unsync()
     }
 }
 
-/// Reads a file in a thread of its own, a few chunks ahead of who takes them.
+/// Reads a file on a separate thread, a few chunks ahead of the consumer.
 fn read_ahead(mut file: impl Read + Send + 'static) -> impl Stream<Item = io::Result<Bytes>> + Send {
-    let (chunks, read) = mpsc::channel(DEPTH);
+    let (chunks, read) = mpsc::channel(QUEUE_DEPTH);
     tokio::task::spawn_blocking(move || {
         loop {
-            let mut chunk = Vec::with_capacity(CHUNK);
-            let next = (&mut file).take(CHUNK as u64).read_to_end(&mut chunk);
-            let goes_on = matches!(next, Ok(1..));
-            // Nobody needs more when the body was dropped.
-            if matches!(next, Ok(0)) || chunks.blocking_send(next.map(|_| chunk.into())).is_err() || !goes_on {
+            let mut chunk = Vec::with_capacity(CHUNK_SIZE);
+            let next = (&mut file).take(CHUNK_SIZE as u64).read_to_end(&mut chunk);
+            let has_more = matches!(next, Ok(1..));
+            // Stop at the end of the file, after an error, or when the body was dropped.
+            if matches!(next, Ok(0)) || chunks.blocking_send(next.map(|_| chunk.into())).is_err() || !has_more {
                 return;
             }
         }
@@ -93,18 +93,18 @@ fn read_ahead(mut file: impl Read + Send + 'static) -> impl Stream<Item = io::Re
 
 /// A body of unknown length: everything that can be read from `reader`.
 pub(crate) fn reader(reader: impl tokio::io::AsyncRead + Send + 'static) -> Body {
-    http_body_util::StreamBody::new(ReaderStream::with_capacity(reader, CHUNK).map(|piece| piece.map(Frame::data)))
+    http_body_util::StreamBody::new(ReaderStream::with_capacity(reader, CHUNK_SIZE).map(|piece| piece.map(Frame::data)))
         .boxed_unsync()
 }
 
-struct Counted {
+struct ProgressBody {
     chunks: Chunks,
     sent: u64,
     length: u64,
     progress: Progress,
 }
 
-impl hyper::body::Body for Counted {
+impl hyper::body::Body for ProgressBody {
     type Data = Bytes;
     type Error = io::Error;
 
@@ -134,12 +134,12 @@ impl hyper::body::Body for Counted {
     }
 }
 
-/// Text in a header beside a file.
+/// Converts text to a header value for an upload.
 pub(crate) fn header(text: &str) -> Result<HeaderValue> {
     HeaderValue::from_str(text).map_err(|_| Error::Invalid(format!("{text:?} cannot be sent as a header")))
 }
 
-/// The name of an object in a header beside a file, in UTF-8.
+/// Converts an object name to a header value for an upload, as UTF-8.
 pub(crate) fn name_header(name: &str) -> Result<HeaderValue> {
     HeaderValue::from_bytes(name.as_bytes()).map_err(|_| Error::Invalid(format!("{name:?} is not a name")))
 }
@@ -165,7 +165,7 @@ mod tests {
     #[tokio::test]
     async fn a_multipart_body_has_the_announced_length() {
         let path = std::env::temp_dir().join(format!("basalt-upload-{}", uuid::Uuid::new_v4()));
-        std::fs::write(&path, vec![7u8; CHUNK + 5]).unwrap();
+        std::fs::write(&path, vec![7u8; CHUNK_SIZE + 5]).unwrap();
         let parts = [("metadata", path.clone()), ("rootfs", path.clone())];
         let seen = std::sync::Arc::new(std::sync::Mutex::new((0, 0)));
         let reported = seen.clone();

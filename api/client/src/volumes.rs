@@ -11,10 +11,10 @@ use crate::client::{Client, encode};
 use crate::error::Result;
 use crate::path::Path;
 use crate::transport::Payload;
-use crate::upload::{self, Builder, Progress, TRANSFER};
+use crate::upload::{self, Builder, Progress, TRANSFER_TIMEOUT};
 
 impl Path {
-    /// Volumes of a pool that users have made. Further segments lead to one of them, its state, snapshots and files.
+    /// Path of the custom volumes of a pool.
     pub fn volumes(pool: &str) -> Self {
         Self::volumes_of_kind(pool, "custom")
     }
@@ -41,11 +41,11 @@ impl Client {
         self.apply(Method::POST, Path::volumes(pool), Some(wanted)).await
     }
 
-    /// Gives a volume the content of one of its snapshots, and waits until it has that.
+    /// Restores a volume from one of its snapshots, and waits for completion.
     pub async fn restore_volume(&self, volume: Path, snapshot: &str) -> Result<()> {
         let wanted = Put { restore: Some(snapshot.to_owned()), ..Put::default() };
         let call = self.call(Method::PUT, volume).json(encode(&wanted)?);
-        self.reply(call.deadline(TRANSFER)).await.map(drop)
+        self.reply(call.deadline(TRANSFER_TIMEOUT)).await.map(drop)
     }
 
     /// Makes a volume of an ISO image. The operation ends when virtual machines can use it.
@@ -53,7 +53,7 @@ impl Client {
     /// # Errors
     /// When the file cannot be read or sent, or the name is taken.
     pub async fn upload_iso(&self, pool: &str, name: &str, file: &FilePath, progress: Progress) -> Result<Operation> {
-        let mut call = self.call(Method::POST, Path::volumes(pool)).deadline(TRANSFER);
+        let mut call = self.call(Method::POST, Path::volumes(pool)).deadline(TRANSFER_TIMEOUT);
         call = call.header(HeaderName::from_static("x-incus-type"), HeaderValue::from_static("iso"));
         call = call.header(HeaderName::from_static("x-incus-name"), upload::name_header(name)?);
         let body = Builder::new().file(file)?.finish(progress);

@@ -17,9 +17,9 @@ use crate::files::{FileAttributes, FileError};
 /// Backups of one instance or storage volume, oldest first. There is at least one.
 #[derive(Debug, Clone)]
 pub struct StoredSeries {
-    /// Names it in its target.
+    /// Identifier of the series in the backup target.
     pub id: VolumeId,
-    /// What the newest one is of.
+    /// Index of the newest backup, which describes the instance or volume.
     pub index: Index,
     pub backups: Vec<Stored>,
 }
@@ -27,10 +27,10 @@ pub struct StoredSeries {
 /// A backup in a target.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Stored {
-    /// Names it in its target.
+    /// Identifier of the backup in the backup target.
     pub id: String,
     pub created_at: Timestamp,
-    /// Bytes that it takes there.
+    /// Size in the backup target, in bytes.
     pub size: u64,
     /// Whether it builds on another one.
     pub incremental: bool,
@@ -63,12 +63,13 @@ impl fmt::Debug for StoredContent {
 /// Access to backup targets. Each member has the keys.
 #[async_trait]
 pub trait BackupTargets: Send + Sync {
-    /// Checks that a new or changed target can be used from here, and begins to use its place if that is empty.
+    /// Checks that this member can use a new or changed target, and initializes its directory or bucket if that is
+    /// empty.
     async fn begin(&self, backup_target: &BackupTarget) -> Result<(), PortError>;
     /// Returns what a target holds.
     async fn list(&self, backup_target: &BackupTargetName) -> Result<Vec<StoredSeries>, PortError>;
-    /// Opens a backup, to create an instance or a volume from it on this member. With `check`, that fails unless the
-    /// result matches what was saved, as far as the target can verify.
+    /// Opens a backup for a restore on this member. With `check`, the restore fails unless the result matches the saved
+    /// data, as far as the target can verify it.
     async fn open(
         &self,
         backup_target: &BackupTargetName,

@@ -20,10 +20,10 @@ use tokio::sync::oneshot;
 use crate::error::PortError;
 use crate::volumes::IncomingVolume;
 
-/// A file, piece by piece. An error ends it.
+/// The content of a file as a stream of chunks. The stream ends at the first error.
 pub type Pieces = BoxStream<'static, io::Result<Bytes>>;
 
-/// A backup file to be made.
+/// Parameters for exporting a backup file.
 #[derive(Debug, Clone)]
 pub struct Export {
     pub backup: Backup,
@@ -40,9 +40,9 @@ pub struct Export {
 /// shared their blocks no longer do, and a size may have been lowered.
 #[derive(Debug)]
 pub struct Growth {
-    /// Bytes that the limits of the project leave; `None` if it has none.
+    /// Bytes still available under the project's limits; `None` if the project has no limit.
     pub spare: Option<u64>,
-    /// Gets the size that the volume has instead, if it needed a larger one, before its delivery ends.
+    /// Receives the new size before the restore ends, if the volume had to be enlarged.
     pub raised: oneshot::Sender<u64>,
 }
 
@@ -58,15 +58,16 @@ pub trait BackupFile: Send {
     /// Makes the restore fail if the pool cannot store an attribute, because the original is about to be deleted. Only
     /// the file of an instance without volumes is part of a move.
     fn mark_as_move(&mut self) {}
-    /// Makes the rest the content of volume `id`. Its snapshots are those that the index names.
+    /// Restores the rest of the file as the content of volume `id`. `snapshots` are the ids for the snapshots in the
+    /// index.
     fn restore(self: Box<Self>, id: VolumeId, snapshots: Vec<SnapshotId>, growth: Growth) -> Box<dyn IncomingVolume>;
 }
 
 /// Access to backup files. The API calls it only on the volume's owner.
 #[async_trait]
 pub trait Backups: Send + Sync {
-    /// Begins to make a file. Returns once there is a first piece of it.
+    /// Starts an export. Returns once the first chunk is available.
     async fn export(&self, export: Export) -> Result<Pieces, PortError>;
-    /// Reads the beginning of a file that may have been made by anybody.
+    /// Reads the index at the start of an untrusted backup file.
     async fn open(&self, file: Box<dyn AsyncRead + Send + Unpin>) -> Result<Box<dyn BackupFile>, PortError>;
 }

@@ -13,7 +13,7 @@ pub fn now() -> Timestamp {
     Timestamp(u64::try_from(since.as_micros()).unwrap_or(u64::MAX))
 }
 
-/// Returns the time that was `before` now.
+/// Returns the current time minus `before`.
 pub fn ago(before: Duration) -> Timestamp {
     Timestamp(now().0.saturating_sub(u64::try_from(before.as_micros()).unwrap_or(u64::MAX)))
 }
@@ -41,9 +41,6 @@ pub fn now_text() -> String {
 
 /// Parses RFC 3339. As in YAML, which people write, a time without a zone is in UTC, and a date without a time is its
 /// first moment. Empty text and times before 1970, such as the zero time, mean "never".
-///
-/// # Errors
-/// The text is not a time.
 pub fn parse(given: &str) -> Result<Timestamp, String> {
     if given.is_empty() {
         return Ok(Timestamp::NEVER);

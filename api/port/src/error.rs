@@ -1,4 +1,4 @@
-//! Node ports that long-running work needs, besides the `Cluster` port of the model.
+//! The error type of the ports.
 
 use basalt_model::MemberName;
 
@@ -25,10 +25,10 @@ pub enum PortError {
     Internal(String),
 }
 
-/// How the hint begins that ends a reason whose details only the member's log has.
+/// Prefix of the hint that [`with_hint`] appends to an error message.
 pub const HINT: &str = " (the log of member ";
 
-/// Adds to a reason that only the log of `member` has the details.
+/// Appends a hint that the details of the error are in the log of `member`.
 pub fn with_hint(reason: &str, member: &MemberName) -> String {
     format!("{reason}{HINT}{member} has the details)")
 }

@@ -29,10 +29,10 @@ pub fn link_destination(link: &Path, target: &Path) -> PathBuf {
     link.parent().unwrap_or(Path::new("/")).join(target)
 }
 
-/// Whose files a call is about.
+/// The file tree that a call operates on.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Tree {
-    /// What this guest sees.
+    /// The file system as this guest sees it.
     Instance(InstanceId),
     /// A storage volume with a file system. Containers that have it see the same owners.
     Volume(VolumeId),
@@ -57,7 +57,7 @@ pub enum FileError {
     NotDir,
     #[error("Too many levels of symbolic links")]
     Loop,
-    /// With the storage pool of the volume, if it is known.
+    /// Contains the storage pool of the volume, if it is known.
     #[error("No space left on device{}", in_pool(.0.as_ref()))]
     NoSpace(Option<PoolName>),
     /// The pool may have space, but the volume may not take more of it.

@@ -116,15 +116,15 @@ pub struct LiveDisk {
     pub writes: u64,
 }
 
-/// How long a guest is down when it is moved, as far as its members have measured the parts, in milliseconds.
+/// Measured components of a guest's downtime during a migration, in milliseconds.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 #[serde(default)]
 pub struct Downtime {
-    /// Its last shutdown.
+    /// Duration of the guest's last shutdown.
     pub stop_ms: Option<u64>,
-    /// The last changes of its last move, which were copied while it was down.
+    /// Duration of the final transfer of the last migration, during which the guest was down.
     pub changes_ms: Option<u64>,
-    /// Its last start.
+    /// Duration of the guest's last start.
     pub start_ms: Option<u64>,
 }
 
@@ -134,13 +134,14 @@ impl Downtime {
         Some(self.stop_ms?.saturating_add(self.start_ms?))
     }
 
-    /// Returns how long the next move would keep it down. Its last changes count once it has been moved.
+    /// Estimates the downtime of the next migration. The final transfer is included if an earlier migration has
+    /// measured it.
     pub fn expected_ms(self) -> Option<u64> {
         Some(self.restart_ms()?.saturating_add(self.changes_ms.unwrap_or_default()))
     }
 }
 
-/// What a CPU of a virtual machine has done, according to the guest's kernel.
+/// Time that a CPU of a virtual machine has spent in one mode, according to the guest's kernel.
 #[derive(Debug, Clone, Default, PartialEq, serde::Serialize, serde::Deserialize)]
 pub struct LiveCpuTime {
     pub cpu: u32,
@@ -158,7 +159,7 @@ pub struct LiveFileSystem {
     pub path: String,
     pub size: u64,
     pub free: u64,
-    /// Without what is reserved for root.
+    /// Free space, excluding the blocks reserved for root.
     pub available: u64,
 }
 
@@ -172,7 +173,7 @@ pub struct LiveState {
     pub cpu_system_ns: u64,
     /// Time for which the CPUs of a virtual machine waited for one of the host.
     pub steal_ns: u64,
-    /// What the guest itself says about its CPUs; empty if it says nothing.
+    /// CPU times as reported by the guest; empty if it reports none.
     pub cpu_times: Vec<LiveCpuTime>,
     pub memory: u64,
     pub memory_peak: u64,
@@ -180,7 +181,7 @@ pub struct LiveState {
     pub swap: u64,
     /// Bytes of memory by use, under the kernel's names.
     pub memory_parts: BTreeMap<String, u64>,
-    /// Bytes that nothing uses and that programs can get, if the guest says so.
+    /// Free and available memory in bytes, if the guest reports them.
     pub memory_free: Option<(u64, u64)>,
     /// Number of processes; 0 if unknown.
     pub processes: u64,
@@ -194,7 +195,7 @@ pub struct LiveState {
     pub disk_total: u64,
     /// I/O by block device of the host, or by disk of a virtual machine; empty if not counted.
     pub disks: BTreeMap<String, LiveDisk>,
-    /// If the guest reports them.
+    /// Mounted file systems; empty unless the guest reports them.
     pub file_systems: Vec<LiveFileSystem>,
     pub interfaces: Vec<LiveInterface>,
     pub downtime: Downtime,
@@ -202,7 +203,7 @@ pub struct LiveState {
     pub rates: Option<rates::Rates>,
 }
 
-/// Part of a host, or of what a host writes to, that a member sets up as the replicated state says.
+/// A subsystem that a member configures from the replicated state.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum HostPart {
     Networks,
@@ -273,8 +274,7 @@ pub trait Telemetry: Send + Sync {
     async fn acl_log(&self, list: u32) -> Result<Vec<LogEntry>, PortError>;
     /// Waits until this member has applied `version` of the replicated state to `part`. Returns the networks that it
     /// cannot set up, each with the reason. [`PortError::Unavailable`] if it cannot apply anything at the moment. For
-    /// guests, it waits for those that this version has changed: the reasons of those that do not follow are in the
-    /// reports on their instances.
+    /// guests, it waits for those that this version has changed; their errors are in the instance reports.
     async fn await_applied(&self, part: HostPart, version: Version) -> Result<BTreeMap<NetworkKey, String>, PortError>;
 }
 

@@ -18,7 +18,7 @@ use crate::error::PortError;
 use crate::remote::{Notify, ServerPolicy};
 use crate::volumes::IncomingVolume;
 
-/// What is transferred.
+/// The kind of volume that is transferred.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum PayloadKind {
     /// The root volume of a container.
@@ -47,13 +47,13 @@ pub struct Peer {
 /// The websockets to the other server.
 #[derive(Debug)]
 pub enum Transport {
-    /// It connects to an operation of this member, or its client does.
+    /// The other server, or its client, connects to an operation of this member.
     Awaited { control: oneshot::Receiver<WebSocket>, files: oneshot::Receiver<WebSocket> },
     /// This member connects.
     Dialled(Peer),
 }
 
-/// What is sent.
+/// The volume and snapshots to send.
 #[derive(Debug, Clone)]
 pub struct Payload {
     pub payload_kind: PayloadKind,
@@ -66,7 +66,7 @@ pub struct Payload {
     pub snapshots: Vec<SnapshotId>,
     /// Configuration for the other server.
     pub config: Config,
-    /// Whether a container may write to it meanwhile.
+    /// Whether a running container may write to the volume during the transfer.
     pub runs: bool,
 }
 
@@ -74,21 +74,21 @@ pub struct Payload {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Offered {
     pub name: String,
-    /// To the second for instances of other programs. `NEVER` if the server does not say it.
+    /// Creation time. Other programs give it in whole seconds for instances. `NEVER` if the server omits it.
     pub created_at: Timestamp,
 }
 
-/// Something that another server is about to send. Dropping it ends the connection.
+/// An instance or volume that another server is about to send. Dropping it closes the connection.
 #[async_trait]
 pub trait Incoming: Send {
-    /// Returns the snapshots that there are, oldest first.
+    /// Returns the snapshots that the other server offers, oldest first.
     fn snapshots(&self) -> &[Offered];
     /// Whether files arrive with their hard links and ACLs. The protocol of LXD and Incus has neither.
     fn keeps_hard_links(&self) -> bool;
     /// Makes the transfer fail if the pool cannot store an attribute, because the original is about to be deleted.
     fn mark_as_move(&mut self);
-    /// Asks for the snapshots of these names. `refresh` says that there is an earlier copy here. Returns their
-    /// configuration, and that of the instance or volume. Nothing in it is checked.
+    /// Requests the named snapshots. `refresh` means that an earlier copy exists here. Returns the configuration of the
+    /// instance or volume and of these snapshots, which is not validated.
     async fn choose(&mut self, names: &[String], refresh: bool) -> Result<Config, PortError>;
     /// Stores the content as volume `id`, with the selected snapshots. Reports progress.
     fn bring(&self, id: VolumeId, snapshots: Vec<SnapshotId>, notify: Box<ProgressSink>) -> Box<dyn IncomingVolume>;
@@ -97,10 +97,10 @@ pub trait Incoming: Send {
     async fn end(self: Box<Self>, failure: Option<String>);
 }
 
-/// Takes progress texts for as long as a transfer lasts.
+/// Callback for progress messages during a transfer.
 pub type ProgressSink = dyn Fn(String) + Send + Sync;
 
-/// Records what a copy lacks. The transfer continues only if that succeeds.
+/// Callback that records data that the copy omits. The transfer continues only if the callback succeeds.
 pub type OmissionSink<'a> = &'a (dyn Fn(String) -> BoxFuture<'static, Result<(), PortError>> + Send + Sync);
 
 /// Copies between servers. The API calls it only on the volume's owner.
@@ -108,8 +108,8 @@ pub type OmissionSink<'a> = &'a (dyn Fn(String) -> BoxFuture<'static, Result<(),
 pub trait Migrations: Send + Sync {
     /// Checks, without connecting, that this member may connect to the server.
     fn check(&self, peer: &Peer) -> Result<(), PortError>;
-    /// Sends a volume. Returns once the other server has it. If its protocol has no place for something, such as hard
-    /// links, `omits` is called before the other server can finish.
+    /// Sends a volume, and returns once the other server has received it. If the server's protocol cannot represent
+    /// some data, such as hard links, `omits` is called before the other server can finish.
     async fn send(
         &self,
         way: Transport,
@@ -117,6 +117,6 @@ pub trait Migrations: Send + Sync {
         notify: Notify<'_>,
         omits: OmissionSink<'_>,
     ) -> Result<(), PortError>;
-    /// Waits for another server that sends something, and for what it says of it.
+    /// Waits for the sending server to connect and to describe its payload.
     async fn open(&self, way: Transport, payload_kind: PayloadKind) -> Result<Box<dyn Incoming>, PortError>;
 }

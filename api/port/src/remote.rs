@@ -70,7 +70,7 @@ pub struct ListedImage {
     pub offer: Offer,
     pub aliases: Vec<String>,
     pub kind: Kind,
-    /// By its kernel name.
+    /// The kernel's name of the architecture.
     pub architecture: String,
     pub built_at: Timestamp,
 }

@@ -6,30 +6,30 @@ use std::time::Duration;
 use async_trait::async_trait;
 use basalt_model::{NodeId, VolumeId};
 
-/// How far the transfer of a volume is.
+/// Progress of a volume transfer.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Transfer {
-    /// Bytes of the volume that are there, whether they had to be sent or not.
+    /// Bytes of the volume that the target has, including those that did not have to be sent.
     pub done: u64,
     /// 0 while unknown.
     pub total: u64,
     pub took: Duration,
 }
 
-/// Rounds in which the volume of a running guest is copied for its move.
+/// Precopy rounds of a running guest's volume during a migration.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Rounds {
     /// Number of rounds that have ended.
     pub count: u64,
-    /// How long the last one took: about how long the last changes would take now.
+    /// Duration of the last round, which approximates the duration of the final transfer.
     pub last: Duration,
 }
 
-/// Looks for transfers on all members.
+/// Queries the progress of transfers on any member.
 #[async_trait]
 pub trait Transfers: Debug + Send + Sync {
-    /// Returns how far member `node` is with receiving a volume, or with sending the memory of its VM; `None` if it does
-    /// neither, or cannot be asked.
+    /// Returns the progress of member `node` in receiving a volume or sending the memory of its VM; `None` if it does
+    /// neither, or is unreachable.
     async fn to(&self, node: NodeId, volume: VolumeId) -> Option<Transfer>;
 
     /// Returns the rounds of a move to member `node`, also for a while after it has ended. `None` if there are none, or if the

@@ -5,8 +5,8 @@
 //!                                                                    +--> deliver: the agent makes the volume of it
 //!  handler --> Command (Origin::External, this member is the owner) --'
 //! ```
-//! What arrives is invisible until then, and discarded with its [`IncomingVolume`]. So a handler can read it first, and propose
-//! a record that says what it has found.
+//! Received data is invisible until it is delivered, and is discarded with its [`IncomingVolume`]. A handler can
+//! therefore inspect the data first, and then propose a record that describes it.
 
 use async_trait::async_trait;
 use basalt_model::volume::CustomVolume;
@@ -23,20 +23,20 @@ pub struct VolumeUsage {
     pub size: Option<u64>,
 }
 
-/// Content from outside for one new volume. Dropping it discards it.
+/// Content for a new volume from outside the cluster. Dropping the value discards the content.
 #[async_trait]
 pub trait IncomingVolume: Send {
-    /// Stores it as the content of its volume, whose record exists and names this member as the owner. Returns once the
+    /// Stores the content in its volume, whose record must exist and name this member as the owner. Returns once the
     /// volume is complete.
     async fn deliver(self: Box<Self>) -> Result<(), PortError>;
 }
 
-/// An ISO image that is being received. Dropping it discards what there is of it.
+/// An ISO image that is being received. Dropping the value discards the received data.
 #[async_trait]
 pub trait VolumeUpload: Send {
     /// Appends to the image.
     async fn write(&mut self, bytes: Bytes) -> Result<(), PortError>;
-    /// Ends the image. Returns its length, and the whole of it.
+    /// Finishes the upload. Returns the length of the image and its content.
     async fn finish(self: Box<Self>) -> Result<(u64, Box<dyn IncomingVolume>), PortError>;
 }
 
@@ -46,9 +46,11 @@ pub trait Volumes: Send + Sync {
     /// Measures a volume, which may be the root volume of an instance. This may take seconds. `None` if it is not
     /// there.
     async fn usage(&self, id: VolumeId) -> Result<Option<VolumeUsage>, PortError>;
-    /// Estimates the bytes that the move of any member's volume to a pool of a member would send, if its owner answers.
-    async fn bytes_to_move(&self, id: VolumeId, to: (basalt_model::NodeId, &PoolName)) -> Option<u64>;
-    /// Returns the smallest size that the root disk of any member's instance can get, if its owner answers.
+    /// Estimates the bytes that moving a volume to the given member and pool would send. The volume may be on any
+    /// member; `None` if its owner does not answer.
+    async fn bytes_to_move(&self, id: VolumeId, to: basalt_model::NodeId, pool: &PoolName) -> Option<u64>;
+    /// Returns the minimum size of an instance's root disk. The instance may be on any member; `None` if its owner does
+    /// not answer.
     async fn least_size(&self, id: VolumeId) -> Option<u64>;
     /// Returns how many Btrfs subvolumes have become plain directories in a volume that has just arrived here.
     fn flattened_subvolumes(&self, id: VolumeId) -> u64;
@@ -60,7 +62,7 @@ pub trait Volumes: Send + Sync {
     async fn receive(&self, volume: &CustomVolume) -> Result<Box<dyn VolumeUpload>, PortError>;
     /// Returns the images that are unpacked in `pool` here.
     async fn images(&self, pool: &PoolName) -> Vec<Fingerprint>;
-    /// Removes an unpacked image from `pool`. The next instance that is made from it brings it back.
+    /// Removes an unpacked image from `pool`. It is unpacked again when the next instance is created from it.
     async fn remove_image(&self, pool: &PoolName, fingerprint: &Fingerprint) -> Result<(), PortError>;
     /// Enlarges the loop file that holds this member's part of `pool`. A repeated call completes one that was interrupted.
     async fn grow_pool(&self, pool: &PoolName, size: u64) -> Result<(), PortError>;

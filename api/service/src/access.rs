@@ -14,7 +14,7 @@ use crate::outcome::{self, Shown};
 fn entry(call: &Call, id: IdentityId, project: &ProjectName) -> Option<Entry> {
     let rights = call.view.access.rights(&id, &*call.view, clock::now())?;
     let is_staff = rights.on_server(Need::View) || rights.anywhere(Need::Tenancy);
-    if is_staff && !call.who.full() && call.who.id().as_ref() != Some(&id) {
+    if is_staff && !call.who.has_full_access() && call.who.id().as_ref() != Some(&id) {
         return None;
     }
     let mut roles = [Role::Admin, Role::ProjectManager].into_iter().chain(Role::ON_PROJECT);

@@ -36,29 +36,30 @@ use crate::outcome::{self, Outcome};
 use crate::service::Service;
 
 /// Time that a response waits for members to apply a change to their networks or zones, or to revert one.
-const LIMIT: Duration = Duration::from_secs(10);
-/// The same for running guests. Hot-plug is slow in a busy VM, and a client that continues before a volume is mounted
-/// writes to the root disk. With a revert, this stays below the 60 s after which released clients give up.
-const GUEST_LIMIT: Duration = Duration::from_secs(45);
+const APPLY_TIMEOUT: Duration = Duration::from_secs(10);
+/// Time that a response waits for a change to be applied to running guests. Hot-plug is slow in a busy VM, and a client
+/// that continues before a volume is mounted writes to the root disk. Including a revert, this stays below the 60 s
+/// timeout of released clients.
+const GUEST_TIMEOUT: Duration = Duration::from_secs(45);
 
 /// Time that a change of a network waits for members to say whether they can apply changes at all.
-const READINESS_LIMIT: Duration = Duration::from_secs(2);
+const READINESS_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// How often a response looks whether another member leads.
-const CHECK: Duration = Duration::from_millis(200);
+/// Interval at which a waiting response checks whether the leader has changed.
+const LEADER_POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 /// Members that have not applied a change yet, each with the reason.
 #[derive(Debug, Default)]
 #[must_use]
-pub(crate) struct Late(Vec<String>);
+pub(crate) struct PendingMembers(Vec<String>);
 
-impl Late {
+impl PendingMembers {
     fn add(&mut self, member: &Member, why: &str) {
         self.0.push(format!("{} ({why})", member.name));
     }
 
-    /// Names the members in a warning.
-    pub(crate) fn notify(&self, done: Outcome) -> Outcome {
+    /// Adds a warning that names the pending members to the response.
+    pub(crate) fn add_warning(&self, done: Outcome) -> Outcome {
         let late = || format!("saved, but not yet applied on {}", self.0.join(", "));
         outcome::warned(done, (!self.0.is_empty()).then(late))
     }
@@ -70,12 +71,13 @@ impl Call {
     ///
     /// # Errors
     /// A member runs guests that the cluster does not know, so it leaves its firewall as it is.
-    pub(crate) async fn check_members_follow(&self, is_concerned: impl Fn(NodeId) -> bool) -> Result<(), Error> {
-        let members = self.view.members.values().filter(|member| is_concerned(member.id) && self.can_ask(member));
+    pub(crate) async fn check_members_can_apply(&self, is_affected: impl Fn(NodeId) -> bool) -> Result<(), Error> {
+        let members = self.view.members.values().filter(|member| is_affected(member.id) && self.can_ask(member));
         let members: Vec<&Member> = members.filter(|member| self.view.online(member.id)).collect();
         // Every member has the first version, so it answers at once.
-        let questions = members.iter().map(|member| self.follows(member.id, HostPart::Networks, Version::default()));
-        let answers = join_all(questions.map(|answer| timeout(READINESS_LIMIT, answer))).await;
+        let questions =
+            members.iter().map(|member| self.wait_for_member(member.id, HostPart::Networks, Version::default()));
+        let answers = join_all(questions.map(|answer| timeout(READINESS_TIMEOUT, answer))).await;
         for (member, answer) in members.into_iter().zip(answers) {
             if let Ok(Some(Err(why))) = answer {
                 let name = &member.name;
@@ -85,10 +87,11 @@ impl Call {
         Ok(())
     }
 
-    /// The same for a change of a network or of its forwards. OVN applies those of its networks without the members.
-    pub(crate) async fn check_network_follows(&self, network: &NetworkKey) -> Result<(), Error> {
+    /// Runs the same readiness check on all members before a change of a network or its forwards. OVN networks are
+    /// exempt, because the members do not apply their changes.
+    pub(crate) async fn check_network_can_apply(&self, network: &NetworkKey) -> Result<(), Error> {
         let is_on_hosts = self.view.networks.get(network).is_some_and(|network| network.kind != NetworkKind::Ovn);
-        self.check_members_follow(|_| is_on_hosts).await
+        self.check_members_can_apply(|_| is_on_hosts).await
     }
 
     /// Waits until every member has applied `version`, which created `network` or added to it. Proposes `removal` if
@@ -101,20 +104,20 @@ impl Call {
         network: NetworkKey,
         version: Version,
         removal: Command,
-    ) -> Result<Late, Error> {
+    ) -> Result<PendingMembers, Error> {
         // Another client may delete the network right away.
         let Some(kind) = self.latest().networks.get(&network).map(|network| network.kind) else {
-            return Ok(Late::default());
+            return Ok(PendingMembers::default());
         };
         let call = self.clone();
-        to_the_end(&self.service, async move {
-            match call.networks_follow(version, &BTreeSet::from([network])).await {
+        run_to_completion(&self.service, async move {
+            match call.wait_for_networks(version, &BTreeSet::from([network])).await {
                 Ok(late) => Ok(late),
                 Err(why) => {
                     let (removed, error) = call.undo(removal, why).await;
                     if let Some(version) = removed {
-                        // It is removed everywhere; the client learns what matters from the error.
-                        let _late = call.all_follow(part_with(kind), version).await;
+                        // Wait for the removal, but report only the original error to the client.
+                        let _late = call.wait_for_all(host_part_for(kind), version).await;
                     }
                     Err(error)
                 }
@@ -125,8 +128,8 @@ impl Call {
 
     /// Waits until `version`, which deleted a network of this kind, is applied everywhere: while its bridge exists, it
     /// would be listed as an interface of the host.
-    pub(crate) async fn network_deleted(&self, kind: NetworkKind, version: Version) -> Late {
-        self.all_follow(part_with(kind), version).await.1
+    pub(crate) async fn network_deleted(&self, kind: NetworkKind, version: Version) -> PendingMembers {
+        self.wait_for_all(host_part_for(kind), version).await.1
     }
 
     /// Waits until every member has applied `version`, which changed `networks`.
@@ -137,26 +140,23 @@ impl Call {
         &self,
         networks: impl IntoIterator<Item = NetworkKey>,
         version: Version,
-    ) -> Result<Late, Error> {
-        // Not a refusal: the API would repeat a `PATCH` that got one.
+    ) -> Result<PendingMembers, Error> {
+        // Not `Error::Refused`, because the API retries a `PATCH` that is refused.
         let saved = |why| Error::Internal(format!("saved, but cannot be applied: {why}"));
-        self.networks_follow(version, &networks.into_iter().collect()).await.map_err(saved)
+        self.wait_for_networks(version, &networks.into_iter().collect()).await.map_err(saved)
     }
 
     /// Waits until every member that serves zones has applied `version`.
-    pub(crate) async fn zones_changed(&self, version: Version) -> Late {
-        self.all_follow(HostPart::Zones, version).await.1
+    pub(crate) async fn zones_changed(&self, version: Version) -> PendingMembers {
+        self.wait_for_all(HostPart::Zones, version).await.1
     }
 
     /// Waits for a limited time until the members that are online have set up their tunnels to all present members.
     pub async fn await_tunnels(&self) {
-        let _late = self.all_follow(HostPart::Tunnels, self.view.version).await;
+        let _late = self.wait_for_all(HostPart::Tunnels, self.view.version).await;
     }
 
-    /// Waits until this member has applied `version`.
-    ///
-    /// # Errors
-    /// Why it cannot apply anything at the moment.
+    /// Waits until this member has applied `version`. Fails with the reason if it cannot apply anything at the moment.
     pub async fn applied_here(&self, part: HostPart, version: Version) -> Answer {
         let errors = self.ports.telemetry.await_applied(part, version).await.map_err(|error| error.to_string())?;
         Ok(match part {
@@ -168,10 +168,10 @@ impl Call {
     }
 
     /// Returns the networks in `part` that a change of `networks` concerns, including those that use them as uplinks.
-    fn concerned(&self, part: HostPart, networks: &BTreeSet<NetworkKey>) -> BTreeSet<String> {
+    fn affected_networks(&self, part: HostPart, networks: &BTreeSet<NetworkKey>) -> BTreeSet<String> {
         let changed = |network: &&Network| {
             let uplink = || network.uplink().is_some_and(|uplink| networks.contains(&uplink));
-            part_with(network.kind) == part && (networks.contains(&network.id()) || uplink())
+            host_part_for(network.kind) == part && (networks.contains(&network.id()) || uplink())
         };
         self.latest().networks.values().filter(changed).map(|network| network.id().to_string()).collect()
     }
@@ -187,24 +187,28 @@ impl Call {
 
     /// Waits until `version`, which changed `networks`, is applied everywhere. The error has the reasons of all
     /// failures.
-    async fn networks_follow(&self, version: Version, networks: &BTreeSet<NetworkKey>) -> Result<Late, String> {
+    async fn wait_for_networks(
+        &self,
+        version: Version,
+        networks: &BTreeSet<NetworkKey>,
+    ) -> Result<PendingMembers, String> {
         let mut failures = Vec::new();
-        let mut late = Late::default();
+        let mut late = PendingMembers::default();
         for part in [HostPart::Networks, HostPart::Northbound] {
-            let concerned = self.concerned(part, networks);
+            let concerned = self.affected_networks(part, networks);
             if concerned.is_empty() {
                 continue;
             }
-            let (errors, slow) = self.all_follow(part, version).await;
+            let (errors, slow) = self.wait_for_all(part, version).await;
             late.0.extend(slow.0);
             let view = self.latest();
             for (node, errors) in errors {
                 let failed = errors.into_iter().filter(|(network, _)| concerned.contains(network));
                 failures.extend(failed.map(|(_, why)| match part {
                     HostPart::Networks | HostPart::Tunnels | HostPart::Zones | HostPart::Guests => {
-                        reported_by(&view, node, &why)
+                        with_member_name(&view, node, &why)
                     }
-                    // The same for all members.
+                    // This error is not specific to a member.
                     HostPart::Northbound => why,
                 }));
             }
@@ -213,35 +217,35 @@ impl Call {
     }
 
     /// Waits until every member that sets up `part` has applied `version` to it.
-    async fn all_follow(&self, part: HostPart, version: Version) -> (Vec<(NodeId, Errors)>, Late) {
+    async fn wait_for_all(&self, part: HostPart, version: Version) -> (Vec<(NodeId, Errors)>, PendingMembers) {
         match part {
             HostPart::Networks | HostPart::Tunnels | HostPart::Guests => {
-                self.members_follow(part, version, |_| true).await
+                self.wait_for_members(part, version, |_| true).await
             }
             HostPart::Zones => {
                 let serves = |member: &Member| CORE_DNS_ADDRESS.text(&member.config).is_some();
-                self.members_follow(part, version, serves).await
+                self.wait_for_members(part, version, serves).await
             }
-            HostPart::Northbound => self.leader_follows(version).await,
+            HostPart::Northbound => self.wait_for_leader(version).await,
         }
     }
 
-    /// Waits until the members that `follows` selects have applied `version` to `part`.
-    async fn members_follow(
+    /// Waits until the members that `is_selected` accepts have applied `version` to `part`.
+    async fn wait_for_members(
         &self,
         part: HostPart,
         version: Version,
-        follows: impl Fn(&Member) -> bool,
-    ) -> (Vec<(NodeId, Errors)>, Late) {
+        is_selected: impl Fn(&Member) -> bool,
+    ) -> (Vec<(NodeId, Errors)>, PendingMembers) {
         let me = self.me();
         let view = self.latest();
-        let concerned = view.members.values().filter(|member| follows(member) && self.can_ask(member));
+        let concerned = view.members.values().filter(|member| is_selected(member) && self.can_ask(member));
         let (online, offline): (Vec<&Member>, Vec<&Member>) =
             concerned.partition(|member| member.id == me || view.online(member.id));
-        let asked = online.iter().map(|member| self.follows(member.id, part, version));
+        let asked = online.iter().map(|member| self.wait_for_member(member.id, part, version));
         let answers = join_all(asked).await;
         let mut errors = Vec::new();
-        let mut late = Late::default();
+        let mut late = PendingMembers::default();
         offline.into_iter().for_each(|member| late.add(member, "offline"));
         for (member, answer) in online.into_iter().zip(answers) {
             match answer {
@@ -255,13 +259,13 @@ impl Call {
 
     /// Waits until the leader has written `version` to the northbound database. If another member takes over, that one
     /// writes it.
-    async fn leader_follows(&self, version: Version) -> (Vec<(NodeId, Errors)>, Late) {
+    async fn wait_for_leader(&self, version: Version) -> (Vec<(NodeId, Errors)>, PendingMembers) {
         let leader = || self.tasks.cluster.standing().leader;
         let view = self.latest();
         let answered = async {
             loop {
                 let Some(member) = leader().and_then(|node| view.members.get(&node)) else {
-                    sleep(CHECK).await;
+                    sleep(LEADER_POLL_INTERVAL).await;
                     continue;
                 };
                 if !self.can_ask(member) {
@@ -269,19 +273,21 @@ impl Call {
                 }
                 let replaced = async {
                     while leader() == Some(member.id) {
-                        sleep(CHECK).await;
+                        sleep(LEADER_POLL_INTERVAL).await;
                     }
                 };
                 tokio::select! {
                     // A leader that does not answer may have failed: then another one takes over.
-                    Some(answer) = self.follows(member.id, HostPart::Northbound, version) => return (member, answer),
+                    Some(answer) = self.wait_for_member(member.id, HostPart::Northbound, version) => {
+                        return (member, answer);
+                    }
                     () = replaced => {}
                 }
             }
         };
         let mut errors = Vec::new();
-        let mut late = Late::default();
-        match timeout(LIMIT, answered).await {
+        let mut late = PendingMembers::default();
+        match timeout(APPLY_TIMEOUT, answered).await {
             Ok((member, Ok(found))) => errors.push((member.id, found)),
             Ok((member, Err(why))) => late.add(member, &why),
             Err(_) => late.0.push("OVN (no answer)".into()),
@@ -295,7 +301,7 @@ impl Call {
     }
 
     /// Waits until a member has applied `version`; `None` if it does not answer in time.
-    async fn follows(&self, node: NodeId, part: HostPart, version: Version) -> Option<Answer> {
+    async fn wait_for_member(&self, node: NodeId, part: HostPart, version: Version) -> Option<Answer> {
         let waited = async {
             if node == self.me() {
                 Ok(self.applied_here(part, version).await)
@@ -317,13 +323,13 @@ impl Call {
 /// Returns how long a response waits for a member to apply a change to `part`.
 pub fn limit(part: HostPart) -> Duration {
     match part {
-        HostPart::Guests => GUEST_LIMIT,
-        HostPart::Networks | HostPart::Tunnels | HostPart::Zones | HostPart::Northbound => LIMIT,
+        HostPart::Guests => GUEST_TIMEOUT,
+        HostPart::Networks | HostPart::Tunnels | HostPart::Zones | HostPart::Northbound => APPLY_TIMEOUT,
     }
 }
 
 /// Returns the part that networks of this kind are set up in.
-fn part_with(kind: NetworkKind) -> HostPart {
+fn host_part_for(kind: NetworkKind) -> HostPart {
     match kind {
         NetworkKind::Bridge | NetworkKind::Physical => HostPart::Networks,
         NetworkKind::Ovn => HostPart::Northbound,
@@ -333,13 +339,14 @@ fn part_with(kind: NetworkKind) -> HostPart {
 /// Whether members have to apply a change to an object, given its description and configuration before and after.
 /// Members ignore the description and the `user.*` keys, which all kinds of objects have. If nothing changes, the
 /// client may be retrying a change that could not be applied, and wants to know whether it is now in effect.
-pub(crate) fn concerns_hosts(before: (&str, &Map), after: (&str, &Map)) -> bool {
+pub(crate) fn affects_hosts(old_description: &str, old_config: &Map, description: &str, config: &Map) -> bool {
     let used = |(key, _): &(&String, &String)| bridge::USER.rest(key).is_none();
-    before == after || before.1.iter().filter(used).ne(after.1.iter().filter(used))
+    let is_unchanged = old_description == description && old_config == config;
+    is_unchanged || old_config.iter().filter(used).ne(config.iter().filter(used))
 }
 
-/// Runs `work` to its end even if the client leaves: what a member cannot apply must not stay.
-pub(crate) async fn to_the_end<T: Send + 'static>(
+/// Runs `work` to completion even if the client disconnects, so that a change that cannot be applied is still reverted.
+pub(crate) async fn run_to_completion<T: Send + 'static>(
     service: &Service,
     work: impl Future<Output = Result<T, Error>> + Send + 'static,
 ) -> Result<T, Error> {
@@ -352,7 +359,7 @@ pub(crate) async fn to_the_end<T: Send + 'static>(
 }
 
 /// Names the member in its error, unless it is the only one.
-fn reported_by(view: &StateView, node: NodeId, why: &str) -> String {
+fn with_member_name(view: &StateView, node: NodeId, why: &str) -> String {
     match view.members.get(&node) {
         Some(member) if view.members.len() > 1 => format!("member {}: {why}", member.name),
         Some(_) | None => why.to_owned(),

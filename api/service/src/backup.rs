@@ -36,7 +36,8 @@ use crate::{host_access, instance_resource, render, saved_disks, volume_resource
 /// Number of generated names to try if other requests take them first.
 const NAME_TRIES: usize = 20;
 
-/// Most things that a response names one by one, and the length of each. They are headers, and a file may hold any number.
+/// Maximum number of omitted items that a response lists, and the maximum length of each. They are sent as headers, and
+/// a backup file may contain any number of them.
 const MAX_LISTED: usize = 20;
 
 const MAX_LISTED_CHARS: usize = 300;
@@ -44,11 +45,11 @@ const MAX_LISTED_CHARS: usize = 300;
 /// Metadata key in which clients look for progress.
 const PROGRESS: &str = "create_backup_progress";
 
-/// What has backups.
+/// The instance or volume that a backup belongs to.
 #[derive(Debug, Clone)]
 pub enum Owner {
     Instance(Box<Instance>),
-    /// A storage volume that a user has made.
+    /// A custom storage volume.
     Volume(Box<CustomVolume>),
 }
 
@@ -91,7 +92,8 @@ impl Owner {
         self.volume(view).users().iter().all(|user| !user.may_run())
     }
 
-    /// Returns the parameters of an operation, which is in the project of the request: the client follows the events of that.
+    /// Returns the parameters of an operation. It belongs to the project of the request, whose events the client
+    /// follows.
     fn operation(&self, call: &Call, description: &'static str, name: &BackupName) -> New {
         let resources = match self {
             Owner::Instance(instance) => instance_resource::instance_resources(&instance.name),
@@ -106,17 +108,17 @@ impl Owner {
         }
     }
 
-    fn happened(&self, call: &Call, what: &str, name: &BackupName) {
+    fn publish_event(&self, call: &Call, what: &str, name: &BackupName) {
         let kind = match self {
             Owner::Instance(_) => "instance",
             Owner::Volume(_) => "storage-volume",
         };
         let url = format!("{}/backups/{name}", self.url());
-        call.happened(&format!("{kind}-backup-{what}"), url, Some(self.project()));
+        call.publish_event(&format!("{kind}-backup-{what}"), url, Some(self.project()));
     }
 }
 
-/// Describes what a backup is of, for whoever restores it elsewhere. `None` if that is gone.
+/// Returns the index that describes a backup's instance or volume for a restore; `None` if that was deleted.
 pub fn describe(view: &StateView, backup: &Backup) -> Option<Index> {
     let owner = match view.volume(backup.volume)?.record {
         Record::Root(instance) => Owner::Instance(Box::new(instance.clone())),
@@ -124,7 +126,7 @@ pub fn describe(view: &StateView, backup: &Backup) -> Option<Index> {
     };
     let pool = owner.pool(view).ok()?;
     let mut index = index::of(view, &owner, backup, &pool).0;
-    index.volumes = attached(view, backup.volume, backup.id)?;
+    index.volumes = attached_volumes(view, backup.volume, backup.id)?;
     index.project_created_at = view.projects.get(owner.project()).map(|project| clock::text(project.created_at));
     // The location distinguishes volumes of the same name, even after they are deleted.
     if let (Owner::Volume(found), Some(described)) = (&owner, &mut index.config.volume)
@@ -164,18 +166,18 @@ pub async fn create(call: Call, owner: Owner, body: wire::Post) -> Outcome {
         if with_volumes {
             saved_disks::check_allowed(&call.view, instance, &keys::project::RESTRICTED_BACKUPS)?;
         }
-        // Whoever excludes the volumes knows that they are missing.
-        left_out = reported(saved_disks::left_out(&call.view, instance, true));
+        // Volumes that the client has excluded explicitly need no warning.
+        left_out = omission_warnings(saved_disks::left_out(&call.view, instance, true));
     }
     let options = Options {
         with_volumes,
         alone: body.instance_only || body.container_only || body.volume_only,
-        optimized: body.optimized_storage && has_streams(&owner, pool),
+        optimized: body.optimized_storage && supports_optimized_format(&owner, pool),
         // Clients that give no name download the file at once.
         in_place: body.name.is_empty() && !with_volumes && !pool.copies_at_once() && owner.stands_still(&call.view),
         compression: compression(&call, &owner, &body.compression_algorithm)?,
     };
-    left_out.extend(without_memory(&call.view, &owner, options.alone));
+    left_out.extend(saved_memory_warning(&call.view, &owner, options.alone));
     let expires_at = clock::parse(body.expires_at.as_deref().unwrap_or_default());
     let expires_at = expires_at.map_err(|why| Error::invalid("expires_at", why))?;
     let id = SnapshotId(uuid::Uuid::now_v7());
@@ -185,7 +187,7 @@ pub async fn create(call: Call, owner: Owner, body: wire::Post) -> Outcome {
         Command::Backup(BackupCommand::Create { volume, id, name, options, at, expires_at })
     };
     let name = if body.name.is_empty() {
-        named(&call, &owner, wanted).await?
+        propose_with_generated_name(&call, &owner, wanted).await?
     } else {
         let name = BackupName::new(body.name).map_err(|why| Error::invalid("name", why))?;
         call.propose(wanted(name.clone())).await?;
@@ -195,9 +197,9 @@ pub async fn create(call: Call, owner: Owner, body: wire::Post) -> Outcome {
     let operation = call.start(new, |call, handle| async move {
         handle.progress(PROGRESS, "Taking a snapshot");
         wait::backup::made(&call.tasks, owner.id(), id).await?;
-        owner.happened(&call, "created", &name);
+        owner.publish_event(&call, "created", &name);
         if options.with_volumes {
-            let volumes = attached(&call.latest(), owner.id(), id).ok_or_else(lost_volume)?;
+            let volumes = attached_volumes(&call.latest(), owner.id(), id).ok_or_else(volume_deleted_error)?;
             handle.metadata("volumes", serde_json::json!(volumes));
         }
         Ok(Map::new())
@@ -208,7 +210,7 @@ pub async fn create(call: Call, owner: Owner, body: wire::Post) -> Outcome {
 }
 
 /// Returns a warning if the instance or one of the snapshots in its backup has saved memory.
-fn without_memory(view: &StateView, owner: &Owner, alone: bool) -> Option<String> {
+fn saved_memory_warning(view: &StateView, owner: &Owner, alone: bool) -> Option<String> {
     let Owner::Instance(instance) = owner else { return None };
     let snapshots = view.snapshots_of(instance.id).filter(|snapshot| !alone && snapshot.is_ready());
     let mut specs = snapshots.map(|snapshot| &snapshot.spec).chain([&instance.spec]);
@@ -218,7 +220,7 @@ fn without_memory(view: &StateView, owner: &Owner, alone: bool) -> Option<String
 
 /// Describes the storage volumes in the backup of an instance, with the name of each one's backup as its id. `None` if one
 /// is gone.
-fn attached(view: &StateView, root: VolumeId, id: SnapshotId) -> Option<Vec<AttachedVolume>> {
+fn attached_volumes(view: &StateView, root: VolumeId, id: SnapshotId) -> Option<Vec<AttachedVolume>> {
     let described = view.group_volumes(root, id).iter().map(|part| {
         let volume = view.volumes.get(&part.volume)?;
         let backup = view.backups.get(&part.key())?;
@@ -229,12 +231,13 @@ fn attached(view: &StateView, root: VolumeId, id: SnapshotId) -> Option<Vec<Atta
     described.collect()
 }
 
-fn lost_volume() -> Error {
+fn volume_deleted_error() -> Error {
     Error::Refused("one of its volumes was deleted meanwhile".into())
 }
 
-/// Whether the pool has streams that LXD and Incus can read. Volumes of users are directories in theirs.
-fn has_streams(owner: &Owner, pool: PoolKind) -> bool {
+/// Whether the backup can use an optimized stream that LXD and Incus can read. Custom volumes cannot, because those
+/// programs store them as directories.
+fn supports_optimized_format(owner: &Owner, pool: PoolKind) -> bool {
     matches!(owner, Owner::Instance(_)) && pool.has_common_streams()
 }
 
@@ -248,7 +251,11 @@ fn compression(call: &Call, owner: &Owner, given: &str) -> Result<Compression, E
 }
 
 /// Proposes the backup under the next free name.
-async fn named(call: &Call, owner: &Owner, wanted: impl Fn(BackupName) -> Command) -> Result<BackupName, Error> {
+async fn propose_with_generated_name(
+    call: &Call,
+    owner: &Owner,
+    wanted: impl Fn(BackupName) -> Command,
+) -> Result<BackupName, Error> {
     for _ in 0..NAME_TRIES {
         let view = call.tasks.cluster.linearizable().await?;
         let number = |backup: &Backup| backup.name.as_str().strip_prefix("backup")?.parse::<u32>().ok();
@@ -269,7 +276,7 @@ pub async fn rename(call: Call, owner: Owner, name: &str, body: wire::Rename) ->
     let to = BackupName::new(body.name).map_err(|why| Error::invalid("name", why))?;
     let rename = BackupCommand::Rename { volume: found.volume, id: found.id, name: to.clone() };
     call.propose(Command::Backup(rename)).await?;
-    owner.happened(&call, "renamed", &to);
+    owner.publish_event(&call, "renamed", &to);
     let new = owner.operation(&call, "Renaming backup", &to);
     call.finished(new)
 }
@@ -281,13 +288,13 @@ pub async fn delete(call: Call, owner: Owner, name: &str) -> Outcome {
     let new = owner.operation(&call, "Deleting backup", &found.name);
     call.start(new, |call, _| async move {
         wait::backup::gone(&call.tasks, found.volume, found.id).await?;
-        owner.happened(&call, "deleted", &found.name);
+        owner.publish_event(&call, "deleted", &found.name);
         Ok(Map::new())
     })
 }
 
-/// Returns a name for the file, and its content. This member owns the volume. The file of an instance encloses those of
-/// the storage volumes in its backup, unless it is wanted `without_volumes`.
+/// Returns a file name and the content of a backup. Must run on the volume's owner. An instance's file includes the
+/// files of the storage volumes in its backup, unless `without_volumes` is set.
 pub async fn export(
     mut call: Call,
     owner: Owner,
@@ -295,43 +302,44 @@ pub async fn export(
     without_volumes: bool,
 ) -> Result<(String, Pieces), Error> {
     if find(&call.view, &owner, name).is_err() {
-        // It may just have been made through another member.
+        // The backup may just have been created through another member.
         call.confirm().await?;
     }
     let backup = find(&call.view, &owner, name)?;
     let name = backup.name.clone();
-    let mut wanted = planned(&call.view, &owner, backup)?;
+    let mut wanted = plan_export(&call.view, &owner, backup)?;
     if !without_volumes {
         for part in call.view.group_volumes(wanted.backup.volume, wanted.backup.id) {
-            let volume = call.view.volumes.get(&part.volume).ok_or_else(lost_volume)?;
+            let volume = call.view.volumes.get(&part.volume).ok_or_else(volume_deleted_error)?;
             host_access::check_volume(&call.who, &call.view, volume)?;
-            let mut backup = call.view.backups.get(&part.key()).ok_or_else(lost_volume)?.clone();
+            let mut backup = call.view.backups.get(&part.key()).ok_or_else(volume_deleted_error)?.clone();
             // The enclosing file is compressed as a whole.
             backup.options.compression = Compression::None;
             backup.options.optimized = false;
-            let enclosed = planned(&call.view, &Owner::Volume(Box::new(volume.clone())), backup)?;
+            let enclosed = plan_export(&call.view, &Owner::Volume(Box::new(volume.clone())), backup)?;
             wanted.index.enclosed.push(enclosed.index.clone());
             wanted.enclosed.push(enclosed);
         }
     }
     let proposed = file_name(&wanted.index.name, wanted.backup.options.compression);
     let file = call.ports.backups.export(wanted).await?;
-    owner.happened(&call, "retrieved", &name);
+    owner.publish_event(&call, "retrieved", &name);
     Ok((proposed, with_reported_failure(call, owner, name, file)))
 }
 
 /// Describes the file of one backup.
-fn planned(view: &StateView, owner: &Owner, backup: Backup) -> Result<Export, Error> {
+fn plan_export(view: &StateView, owner: &Owner, backup: Backup) -> Result<Export, Error> {
     let pool = owner.pool(view)?;
     let (mut index, snapshots) = index::of(view, owner, &backup, &pool);
-    index.volumes = attached(view, backup.volume, backup.id).ok_or_else(lost_volume)?;
+    index.volumes = attached_volumes(view, backup.volume, backup.id).ok_or_else(volume_deleted_error)?;
     if view.group_root((backup.volume, backup.id)).is_some() {
         index.backup_id = backup.name.to_string();
     }
     Ok(Export { backup, pool: pool.name, index, snapshots, enclosed: Vec::new() })
 }
 
-/// Records a failure midway as a failed operation, before the client sees it. The response can only break off then.
+/// Records an error in the stream as a failed operation before the client sees it, because a response that has begun
+/// can only be aborted.
 fn with_reported_failure(call: Call, owner: Owner, name: BackupName, file: Pieces) -> Pieces {
     let reported = file.then(move |piece| {
         let failed = piece.as_ref().err().map(|error| {
@@ -341,7 +349,7 @@ fn with_reported_failure(call: Call, owner: Owner, name: BackupName, file: Piece
         });
         async move {
             if let Some((call, begun)) = failed {
-                ended(&call, begun).await;
+                wait_for_operation(&call, begun).await;
             }
             piece
         }
@@ -350,14 +358,14 @@ fn with_reported_failure(call: Call, owner: Owner, name: BackupName, file: Piece
 }
 
 /// Waits for the end of an operation of this member.
-pub(crate) async fn ended(call: &Call, begun: Operation) -> Operation {
+pub(crate) async fn wait_for_operation(call: &Call, begun: Operation) -> Operation {
     match begun.id.parse().ok().and_then(|id| call.tasks.operations.get(id)) {
-        Some(handle) => handle.over().await,
+        Some(handle) => handle.wait_until_done().await,
         None => begun,
     }
 }
 
-/// Proposes a name for the file of an instance or a volume. Volumes may be called anything.
+/// Returns a safe file name for the backup of an instance or volume. Volume names may contain any character.
 fn file_name(of: &str, compression: Compression) -> String {
     let fits = |char: char| char.is_ascii_alphanumeric() || "-_.".contains(char);
     let name: String = of.chars().map(|char| if fits(char) { char } else { '_' }).collect();
@@ -371,8 +379,8 @@ fn file_name(of: &str, compression: Compression) -> String {
     format!("{name}.{ending}")
 }
 
-/// Says what of a foreign configuration was left out.
-pub(crate) fn reported(mut left_out: Vec<String>) -> Vec<String> {
+/// Formats the omitted items as a limited number of warnings.
+pub(crate) fn omission_warnings(mut left_out: Vec<String>) -> Vec<String> {
     left_out.sort();
     left_out.dedup();
     let more = left_out.len().saturating_sub(MAX_LISTED);
@@ -382,8 +390,8 @@ pub(crate) fn reported(mut left_out: Vec<String>) -> Vec<String> {
     left_out.into_iter().map(shown).collect()
 }
 
-/// The moment in a foreign file; `NEVER` if it is no time.
-pub(crate) fn moment(text: &str) -> Timestamp {
+/// Parses a time from another server; `NEVER` if it is invalid.
+pub(crate) fn parse_time_or_never(text: &str) -> Timestamp {
     clock::parse(text).unwrap_or(Timestamp::NEVER)
 }
 
@@ -393,8 +401,8 @@ mod tests {
 
     #[test]
     fn a_file_cannot_fill_the_headers_of_a_response() {
-        assert_eq!(reported(vec!["b".into(), "a".into(), "b".into()]), ["left out: a", "left out: b"]);
-        let many = reported((0..1000).map(|number| format!("{number:06}{}", "é".repeat(1000))).collect());
+        assert_eq!(omission_warnings(vec!["b".into(), "a".into(), "b".into()]), ["left out: a", "left out: b"]);
+        let many = omission_warnings((0..1000).map(|number| format!("{number:06}{}", "é".repeat(1000))).collect());
         assert_eq!((many.len(), many[MAX_LISTED].as_str()), (MAX_LISTED + 1, "left out: 980 more"));
         assert!(many.iter().all(|what| what.len() < 1000));
     }

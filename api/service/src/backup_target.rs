@@ -86,7 +86,7 @@ pub async fn get(call: Call, name: String) -> Shown<wire::BackupTarget> {
 }
 
 /// Checks the configuration that replaces the `present` one, and removes unset keys.
-fn checked(call: &Call, config: Map, present: &Map) -> Result<Map, Error> {
+fn check_config(call: &Call, config: Map, present: &Map) -> Result<Map, Error> {
     spec::check_new(&call.view, keys::TABLE, &config, present)?;
     Ok(config.into_iter().filter(|(_, value)| !value.is_empty()).collect())
 }
@@ -104,29 +104,29 @@ pub async fn create(call: Call, body: wire::Post) -> Outcome {
         kind,
         owner: (kind == BackupTargetKind::Dir).then(|| call.me()),
         description: body.description,
-        config: checked(&call, body.config, &Map::new())?,
+        config: check_config(&call, body.config, &Map::new())?,
         generation: Generation(1),
         verified: None,
     };
     let expect = match call.view.backup_targets.get(&backup_target.name) {
         None => Expect::Absent,
-        // It cannot be deleted first while instances name it.
+        // A target whose member is lost is replaced in place, because it cannot be deleted while instances refer to it.
         Some(lost) if lost.kind == kind && lost.has_lost_owner(&call.view) => Expect::Present(Some(lost.generation)),
         Some(_) => {
             return Err(Error::Conflict(format!("Backup target {:?} already exists", backup_target.name.as_str())));
         }
     };
-    is_complete(&call, &backup_target)?;
+    validate_target(&call, &backup_target)?;
     call.ports.backup_targets.begin(&backup_target).await?;
     let location = url(&backup_target.name);
     call.propose(Command::BackupTarget(BackupTargetCommand::Put { backup_target: Box::new(backup_target), expect }))
         .await?;
-    call.happened("backup-target-created", location.clone(), None);
+    call.publish_event("backup-target-created", location.clone(), None);
     outcome::created(&location)
 }
 
-/// Checks a target before its place is touched.
-fn is_complete(call: &Call, backup_target: &BackupTarget) -> Result<(), Error> {
+/// Validates a target's configuration before its directory or bucket is accessed.
+fn validate_target(call: &Call, backup_target: &BackupTarget) -> Result<(), Error> {
     basalt_model::backup_target::check(backup_target, call.view.feature_level)
         .map_err(|wrong| Error::invalid(format!("config.{}", wrong.key), wrong.why))
 }
@@ -147,26 +147,26 @@ pub async fn patch(call: Call, name: String, body: Put) -> Outcome {
 
 async fn update(call: &Call, present: &BackupTarget, description: String, config: Map) -> Outcome {
     call.check_tag(|| tag(present))?;
-    let config = checked(call, config, &present.config)?;
+    let config = check_config(call, config, &present.config)?;
     if keys::PATH.text(&config) != keys::PATH.text(&present.config) {
         let why =
             "cannot be changed: create another backup target with this directory; it takes over the backups there";
         return Err(Error::invalid(format!("config.{}", keys::PATH), why));
     }
     let place = |config: &Map| -> Map {
-        let of_store = config.iter().filter(|(key, _)| keys::is_of_store(key));
+        let of_store = config.iter().filter(|(key, _)| keys::is_s3_key(key));
         of_store.map(|(key, value)| (key.clone(), value.clone())).collect()
     };
     let is_moved = place(&config) != place(&present.config);
     let backup_target = BackupTarget { description, config, ..present.clone() };
-    is_complete(call, &backup_target)?;
+    validate_target(call, &backup_target)?;
     if is_moved {
         call.ports.backup_targets.begin(&backup_target).await?;
     }
-    let expect = Expect::Present(call.bound_to(present.generation));
+    let expect = Expect::Present(call.expected_generation(present.generation));
     call.propose(Command::BackupTarget(BackupTargetCommand::Put { backup_target: Box::new(backup_target), expect }))
         .await?;
-    call.happened("backup-target-updated", url(&present.name), None);
+    call.publish_event("backup-target-updated", url(&present.name), None);
     outcome::done()
 }
 
@@ -174,6 +174,6 @@ pub async fn delete(call: Call, name: String) -> Outcome {
     let backup_target = find(&call, &name)?;
     let source = url(&backup_target.name);
     call.propose(Command::BackupTarget(BackupTargetCommand::Remove(backup_target.name))).await?;
-    call.happened("backup-target-deleted", source, None);
+    call.publish_event("backup-target-deleted", source, None);
     outcome::done()
 }

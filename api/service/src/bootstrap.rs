@@ -12,7 +12,7 @@ use crate::error::Error;
 use crate::service::Service;
 
 /// An address for documentation (RFC 5737), which is reached only through the default route.
-const ELSEWHERE: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::new(192, 0, 2, 1)), 9);
+const ROUTE_PROBE_ADDRESS: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::new(192, 0, 2, 1)), 9);
 
 /// Returns the state of a new cluster, without its member.
 pub fn state(present: &StateView) -> StateView {
@@ -67,15 +67,16 @@ pub async fn begin(service: &Service, address: Option<SocketAddr>) -> Result<(),
 /// of the default route.
 pub(crate) fn address(listen: SocketAddr) -> String {
     let ip = match listen.ip() {
-        any if any.is_unspecified() => routed().unwrap_or(Ipv4Addr::LOCALHOST.into()),
+        any if any.is_unspecified() => default_route_source().unwrap_or(Ipv4Addr::LOCALHOST.into()),
         ip => ip,
     };
     SocketAddr::new(ip, listen.port()).to_string()
 }
 
-/// Connecting a UDP socket sends no packet: the kernel only chooses the route.
-fn routed() -> Option<IpAddr> {
+/// Returns the source address of the default route. Connecting a UDP socket sends no packet: the kernel only chooses
+/// the route.
+fn default_route_source() -> Option<IpAddr> {
     let socket = UdpSocket::bind((Ipv4Addr::UNSPECIFIED, 0)).ok()?;
-    socket.connect(ELSEWHERE).ok()?;
+    socket.connect(ROUTE_PROBE_ADDRESS).ok()?;
     Some(socket.local_addr().ok()?.ip()).filter(|ip| !ip.is_unspecified())
 }

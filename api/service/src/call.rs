@@ -1,4 +1,4 @@
-//! What every request has: a caller, a view of the state, and common parameters.
+//! The context of every request: the caller, a view of the state, and common parameters.
 
 use std::collections::BTreeSet;
 use std::ops::Deref;
@@ -15,7 +15,7 @@ use serde_json::Map;
 
 use crate::error::Error;
 use crate::etag;
-use crate::event::Happening;
+use crate::event::LifecycleEvent;
 use crate::host_access;
 use crate::identity::Identity;
 use crate::identity::lease::Lease;
@@ -50,7 +50,7 @@ pub struct Parameters {
     pub writes: bool,
     /// ETag of the version that a change is based on.
     pub tag: Option<String>,
-    /// Whether a change is based on the present version: it has a tag, or is merged into that version.
+    /// Whether the change depends on the current version of the object: it has an ETag, or is merged into that version.
     pub conditional: bool,
 }
 
@@ -73,10 +73,11 @@ impl Call {
         if self.who.seen.checked_at.is_some() { self.who.check_again(&self.view) } else { Ok(()) }
     }
 
-    /// Continues the request under another need than that of its route, because of what its body asks for.
+    /// Authorizes the request again for `need`, when its body asks for something that the right of its route does not
+    /// cover.
     ///
     /// # Errors
-    /// The caller does not have the need in `project`.
+    /// The caller does not have that right in `project`.
     pub(crate) fn require(&mut self, need: Need, project: &ProjectName) -> Result<(), Error> {
         self.who = self.who.clone().admitted(need, &self.view);
         self.reach(project.clone()).map(|_| ())
@@ -97,7 +98,8 @@ impl Call {
         self.reach(name)
     }
 
-    /// Checks that the caller has the need of its request in a project. Only those who may view it learn that it exists.
+    /// Checks that the caller has the right that its request needs in a project. Only callers who may view the project
+    /// learn that it exists.
     fn reach(&self, name: ProjectName) -> Result<ProjectName, Error> {
         if self.who.sees(&name) {
             Ok(name)
@@ -110,8 +112,9 @@ impl Call {
 
     /// Returns the policy for connections to servers that the request names.
     pub(crate) fn server_policy(&self) -> Result<ServerPolicy, Error> {
-        let by_tenant = !self.who.full();
-        // Also in an unrestricted project: the member would connect from within the management network.
+        let by_tenant = !self.who.has_full_access();
+        // Tenants are limited to public addresses even in an unrestricted project, because the member would connect
+        // from within the management network.
         Ok(ServerPolicy { public_only: by_tenant, ..ServerPolicy::of(&self.view, &self.project()?, by_tenant) })
     }
 
@@ -143,7 +146,7 @@ impl Call {
 
     /// Whether the caller, who already has access to the images of `project`, may change them.
     pub fn changes_images_of(&self, project: &ProjectName) -> bool {
-        self.who.full() || !project.is_default()
+        self.who.has_full_access() || !project.is_default()
     }
 
     /// Returns the projects whose access control lists and address sets a list request covers.
@@ -166,7 +169,7 @@ impl Call {
     }
 
     /// Keeps only the URLs of objects whose project the caller may see.
-    pub fn seen(&self, urls: Vec<String>) -> Vec<String> {
+    pub fn visible_urls(&self, urls: Vec<String>) -> Vec<String> {
         let sees = |url: &String| match url.split_once("?project=") {
             Some((_, project)) => ProjectName::new(project).is_ok_and(|project| self.who.sees(&project)),
             None => self.who.sees(&ProjectName::default_project()),
@@ -189,9 +192,6 @@ impl Call {
     }
 
     /// Returns the member named by `target=`, unless it is this one.
-    ///
-    /// # Errors
-    /// The member does not exist.
     pub fn other_target(&self) -> Result<Option<NodeId>, Error> {
         let Some(name) = self.target() else { return Ok(None) };
         let found = self.view.members.values().find(|m| m.name.as_str() == name);
@@ -204,8 +204,8 @@ impl Call {
         Lease::new(self.tasks.cluster.clone(), &self.who)
     }
 
-    /// Proposes a command and waits for its outcome, unless it adds snapshots that their project blocks, or gives the
-    /// caller access to a host.
+    /// Proposes a command and waits for its outcome. Refuses a command that adds snapshots that their project blocks,
+    /// or that gives the caller access to a host.
     ///
     /// # Errors
     /// The command is refused, or there is no quorum.
@@ -217,14 +217,14 @@ impl Call {
 
     /// Publishes a lifecycle event for objects that a project can own: images, and networks with their parts. Events of
     /// the default project concern all projects.
-    pub fn happened_in(&self, action: &str, source: String, project: &ProjectName) {
-        self.happened(action, source, Some(project).filter(|project| !project.is_default()));
+    pub fn publish_project_event(&self, action: &str, source: String, project: &ProjectName) {
+        self.publish_event(action, source, Some(project).filter(|project| !project.is_default()));
     }
 
     /// Publishes a lifecycle event.
-    pub fn happened(&self, action: &str, source: String, project: Option<&ProjectName>) {
+    pub fn publish_event(&self, action: &str, source: String, project: Option<&ProjectName>) {
         let name = source.rsplit('/').next().unwrap_or_default().to_owned();
-        self.tasks.events.lifecycle(Happening {
+        self.tasks.events.lifecycle(LifecycleEvent {
             action: action.into(),
             source,
             name,
@@ -243,34 +243,34 @@ impl Call {
     }
 
     /// Publishes a lifecycle event of an instance.
-    pub fn happened_to(&self, action: &str, instance: &Instance) {
-        self.happened(action, format!("/1.0/instances/{}", instance.name), Some(&instance.project));
+    pub fn publish_instance_event(&self, action: &str, instance: &Instance) {
+        self.publish_event(action, format!("/1.0/instances/{}", instance.name), Some(&instance.project));
     }
 
     pub fn target(&self) -> Option<&str> {
         self.parameters.target.as_deref()
     }
 
-    /// Checks that this member is `node`; otherwise the request belongs [`Error::Elsewhere`].
+    /// Checks that this member is `node`. Otherwise returns [`Error::Elsewhere`], so that the request is forwarded.
     pub fn on(&self, node: NodeId) -> Result<(), Error> {
         if node == self.me() { Ok(()) } else { Err(Error::Elsewhere(node)) }
     }
 
     /// Like [`Call::on`], for the member in `target=`.
     pub fn on_target(&self) -> Result<(), Error> {
-        self.other_target()?.filter(|_| !self.who.from_member).map_or(Ok(()), |node| self.on(node))
+        match self.other_target()? {
+            Some(node) if !self.who.from_member => self.on(node),
+            Some(_) | None => Ok(()),
+        }
     }
 
     /// Checks that the object still has the ETag that the request is based on.
-    ///
-    /// # Errors
-    /// The object has changed.
     pub fn check_tag(&self, present: impl FnOnce() -> String) -> Result<(), Error> {
         etag::check(self.parameters.tag.as_deref(), present)
     }
 
-    /// Returns the generation that a conditional change requires. Any other change replaces whatever is there.
-    pub fn bound_to(&self, present: Generation) -> Option<Generation> {
+    /// Returns the generation that a conditional change must match; `None` for an unconditional change.
+    pub fn expected_generation(&self, present: Generation) -> Option<Generation> {
         self.parameters.conditional.then_some(present)
     }
 

@@ -94,27 +94,27 @@ pub async fn get(call: Call, text: String) -> Shown<wire::Certificate> {
 
 pub async fn create(call: Call, body: wire::Post) -> Outcome {
     if body.token {
-        return invite(call, body).await;
+        return create_trust_token(call, body).await;
     }
     let secret = [&body.trust_token, &body.password].into_iter().find(|t| !t.is_empty());
-    if !call.who.full() && secret.is_none() {
+    if !call.who.has_full_access() && secret.is_none() {
         return Err(Error::NotTrusted);
     }
     let certificate = parse(&call, &body)?;
     let location = format!("/1.0/certificates/{}", certificate.fingerprint);
     let command = match secret {
-        Some(text) if !call.who.full() => redeem(text, certificate)?,
+        Some(text) if !call.who.has_full_access() => redeem(text, certificate)?,
         // A caller with full access needs no token to trust another certificate.
         Some(_) | None => IdentityCommand::AddCertificate(certificate),
     };
     call.propose(Command::Identity(command)).await?;
-    call.happened("certificate-created", location.clone(), None);
+    call.publish_event("certificate-created", location.clone(), None);
     outcome::created(&location)
 }
 
-/// Returns the record that a request asks for.
+/// Builds the certificate record from a request.
 pub fn parse(call: &Call, body: &wire::Post) -> Result<Certificate, Error> {
-    let shown = presented(call, body)?;
+    let shown = certificate_to_trust(call, body)?;
     Ok(Certificate {
         fingerprint: shown.fingerprint.clone(),
         name: if body.name.is_empty() { call.who.seen.address.clone() } else { body.name.clone() },
@@ -127,7 +127,7 @@ pub fn parse(call: &Call, body: &wire::Post) -> Result<Certificate, Error> {
 }
 
 /// Returns the certificate to trust: the one in the body, or else the one of the connection.
-fn presented(call: &Call, body: &wire::Post) -> Result<PeerCertificate, Error> {
+fn certificate_to_trust(call: &Call, body: &wire::Post) -> Result<PeerCertificate, Error> {
     let shown = if !body.certificate.is_empty() {
         return given(&body.certificate);
     } else if call.who.trusted() {
@@ -139,7 +139,7 @@ fn presented(call: &Call, body: &wire::Post) -> Result<PeerCertificate, Error> {
             .as_ref()
             .clone()
     };
-    checked(shown)
+    validate_certificate(shown)
 }
 
 /// Parses a certificate from a request. Some clients send a whole PEM file, which may also have the key and a chain;
@@ -147,10 +147,10 @@ fn presented(call: &Call, body: &wire::Post) -> Result<PeerCertificate, Error> {
 fn given(text: &str) -> Result<PeerCertificate, Error> {
     let der = token::pem_der(&basalt_model::pem::certificates(text)).or_else(|| token::decode_base64(text));
     let der = der.ok_or_else(|| Error::invalid("certificate", "is not base64, and has no PEM certificate"))?;
-    checked(PeerCertificate::new(&der))
+    validate_certificate(PeerCertificate::new(&der))
 }
 
-fn checked(shown: PeerCertificate) -> Result<PeerCertificate, Error> {
+fn validate_certificate(shown: PeerCertificate) -> Result<PeerCertificate, Error> {
     usable::check(&shown.der).map_err(|why| Error::invalid("certificate", why))?;
     check_certificate(&shown.der).map_err(|why| Error::invalid("certificate", why))?;
     Ok(shown)
@@ -169,8 +169,8 @@ fn redeem(text: &str, certificate: Certificate) -> Result<IdentityCommand, Error
 }
 
 /// Creates a token for adding a certificate.
-async fn invite(call: Call, body: wire::Post) -> Outcome {
-    if !call.who.full() {
+async fn create_trust_token(call: Call, body: wire::Post) -> Outcome {
+    if !call.who.has_full_access() {
         return Err(Error::NotTrusted);
     }
     if body.name.is_empty() {
@@ -214,11 +214,11 @@ fn keeps_rights(body: &wire::Put, present: &wire::Certificate) -> bool {
 pub async fn update(call: Call, text: String, body: wire::Put) -> Outcome {
     let present = find(&call, &text, Need::Cluster)?;
     call.check_tag(|| etag::of(&show(&present)))?;
-    if !call.who.full() && !keeps_rights(&body, &show(&present)) {
+    if !call.who.has_full_access() && !keeps_rights(&body, &show(&present)) {
         return Err(Error::Forbidden("only the certificate itself can be changed by its owner".into()));
     }
     // A login expires, and does not prove possession of the key.
-    if !call.who.full() && call.who.seen.login.is_some() {
+    if !call.who.has_full_access() && call.who.seen.login.is_some() {
         return Err(Error::Forbidden("a login cannot change its certificate: connect with the certificate".into()));
     }
     let renewed = body.certificate.as_ref().filter(|c| !c.is_empty() && **c != present.certificate);
@@ -248,7 +248,7 @@ pub async fn update(call: Call, text: String, body: wire::Put) -> Outcome {
         call.propose(Command::Identity(command)).await?;
         fingerprint = new.fingerprint;
     }
-    call.happened("certificate-updated", format!("/1.0/certificates/{fingerprint}"), None);
+    call.publish_event("certificate-updated", format!("/1.0/certificates/{fingerprint}"), None);
     outcome::done()
 }
 
@@ -256,6 +256,6 @@ pub async fn delete(call: Call, text: String) -> Outcome {
     let fingerprint: Fingerprint = find(&call, &text, Need::Cluster)?.fingerprint;
     let location = format!("/1.0/certificates/{fingerprint}");
     call.propose(Command::Identity(IdentityCommand::RemoveCertificate(fingerprint))).await?;
-    call.happened("certificate-deleted", location, None);
+    call.publish_event("certificate-deleted", location, None);
     outcome::done()
 }

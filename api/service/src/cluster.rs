@@ -41,7 +41,7 @@ pub async fn put(call: Call, body: Put) -> Outcome {
     if call.view.initialised() {
         return match token {
             // A single node is already a cluster, so enabling clustering on it changes nothing.
-            None => call.finished(new("Creating cluster")),
+            None => call.finished(new_operation("Creating cluster")),
             Some(_) => Err(Error::Refused("This server is already part of a cluster".into())),
         };
     }
@@ -61,23 +61,23 @@ pub async fn put(call: Call, body: Put) -> Outcome {
     let api_address = match (given, &ticket) {
         (Some(given), _) => given,
         (None, None) => bootstrap::address(listen),
-        (None, Some(_)) => reachable(listen, bootstrap::address(listen))?,
+        (None, Some(_)) => check_own_address(listen, bootstrap::address(listen))?,
     };
     let wanted = Bootstrap { name, api_address };
     match ticket {
-        None => call.start(new("Creating cluster"), |call, _| async move {
+        None => call.start(new_operation("Creating cluster"), |call, _| async move {
             call.ports.membership.bootstrap(wanted).await?;
-            call.happened("cluster-enabled", "/1.0/cluster".into(), None);
+            call.publish_event("cluster-enabled", "/1.0/cluster".into(), None);
             Ok(Map::new())
         }),
-        Some(ticket) => call.start(new("Joining cluster"), |call, _| async move {
+        Some(ticket) => call.start(new_operation("Joining cluster"), |call, _| async move {
             call.ports.membership.join(ticket, wanted).await?;
             Ok(Map::new())
         }),
     }
 }
 
-fn new(description: &'static str) -> New {
+fn new_operation(description: &'static str) -> New {
     New { description, ..New::default() }
 }
 
@@ -85,7 +85,7 @@ fn new(description: &'static str) -> New {
 ///
 /// # Errors
 /// The other members could not reach it there.
-fn reachable(listen: SocketAddr, own: String) -> Result<String, Error> {
+fn check_own_address(listen: SocketAddr, own: String) -> Result<String, Error> {
     let loopback = own.parse::<SocketAddr>().is_ok_and(|own| own.ip().is_loopback());
     if listen.ip().is_unspecified() && loopback {
         Err(Error::invalid(
@@ -119,48 +119,48 @@ async fn leave(call: Call) -> Outcome {
     if call.view.members.len() == 1 {
         return Err(Error::Refused("the last member cannot leave its cluster".into()));
     }
-    call.start(new("Leaving cluster"), |call, _| async move {
+    call.start(new_operation("Leaving cluster"), |call, _| async move {
         call.ports.membership.remove(call.me(), false).await?;
         Ok(Map::new())
     })
 }
 
 /// Replaces the certificate that every member presents to clients. One log entry holds both certificate and key, so
-/// members present either the old or the new certificate, each with the matching key. `serves` checks the pair.
+/// members present either the old or the new certificate, each with the matching key. `check_pair` validates the pair.
 pub async fn certificate<E: ToString>(
     call: Call,
     body: Certificate,
-    serves: fn(&str, &str) -> Result<(), E>,
+    check_pair: fn(&str, &str) -> Result<(), E>,
 ) -> Outcome {
     let key = body.cluster_certificate_key;
     let pair = [("cluster_certificate", body.cluster_certificate.as_str()), ("cluster_certificate_key", key.as_str())];
-    let certificate = checked_chain(pair, serves)?;
+    let certificate = checked_chain(pair, check_pair)?;
     call.propose(Command::Cluster(ClusterCommand::SetApiCertificate { certificate, key })).await?;
-    call.happened("cluster-certificate-updated", "/1.0/cluster/certificate".into(), None);
+    call.publish_event("cluster-certificate-updated", "/1.0/cluster/certificate".into(), None);
     outcome::done()
 }
 
-/// Replaces the certificate that the members present at `core.web_address`. `serves` checks the pair.
+/// Replaces the certificate that the members present at `core.web_address`. `check_pair` validates the pair.
 pub async fn web_certificate<E: ToString>(
     call: Call,
     WebCertificate { certificate, key }: WebCertificate,
-    serves: fn(&str, &str) -> Result<(), E>,
+    check_pair: fn(&str, &str) -> Result<(), E>,
 ) -> Outcome {
     if ACME_DOMAIN.of(&call.view.config).is_some() {
         return Err(Error::invalid("certificate", format!("ACME would replace it: unset {ACME_DOMAIN} first")));
     }
-    let certificate = checked_chain([("certificate", &certificate), ("key", &key)], serves)?;
+    let certificate = checked_chain([("certificate", &certificate), ("key", &key)], check_pair)?;
     let uploaded = secrets::WebCertificate { certificate, key, order: String::new() };
     call.propose(Command::Cluster(ClusterCommand::SetWebCertificate(uploaded))).await?;
-    call.happened("cluster-certificate-updated", "/1.0/cluster/web-certificate".into(), None);
+    call.publish_event("cluster-certificate-updated", "/1.0/cluster/web-certificate".into(), None);
     outcome::done()
 }
 
-/// Checks a certificate and its key, each with the name of its field. Returns the chain without anything else that
-/// its file holds, such as the key.
+/// Checks a certificate and its key, each given with the name of its field. Returns only the certificate chain, without
+/// other PEM blocks such as the key.
 fn checked_chain<E: ToString>(
     pair: [(&str, &str); 2],
-    serves: fn(&str, &str) -> Result<(), E>,
+    check_pair: fn(&str, &str) -> Result<(), E>,
 ) -> Result<String, Error> {
     if let Some((field, _)) = pair.iter().find(|(_, text)| text.is_empty()) {
         return Err(Error::invalid(*field, "is missing"));
@@ -169,7 +169,7 @@ fn checked_chain<E: ToString>(
     let chain = pem::certificates(certificate);
     let der = token::pem_der(&chain).ok_or_else(|| Error::invalid(certificate_field, "is not PEM"))?;
     crate::identity::check_certificate(&der).map_err(|why| Error::invalid(certificate_field, why))?;
-    serves(&chain, key).map_err(|why| Error::invalid(key_field, why))?;
+    check_pair(&chain, key).map_err(|why| Error::invalid(key_field, why))?;
     Ok(chain)
 }
 
@@ -179,7 +179,7 @@ mod tests {
 
     #[test]
     fn others_must_reach_a_host_that_joins() {
-        let checked = |listen: &str, own: &str| reachable(listen.parse().unwrap(), own.to_owned());
+        let checked = |listen: &str, own: &str| check_own_address(listen.parse().unwrap(), own.to_owned());
         assert!(checked("[::]:8443", "127.0.0.1:8443").unwrap_err().to_string().starts_with("server_address: "));
         assert_eq!(checked("[::]:8443", "10.0.0.1:8443").unwrap(), "10.0.0.1:8443");
         assert_eq!(checked("127.0.0.2:8443", "127.0.0.2:8443").unwrap(), "127.0.0.2:8443");

@@ -1,9 +1,10 @@
-//! Where the other members reach this one.
+//! The address at which the other members reach this one.
 
 use std::net::SocketAddr;
 
-/// Returns the address for the other members when the API is reached at `host`. That may be a name, or an address that is
-/// translated to the one in `listen`; so it stands for the cluster port too, unless that has an address of its own.
+/// Returns the cluster address of a member whose API is reached at `host`. `host` may be a name, or an address that NAT
+/// translates to the one in `listen`. It is used for the cluster port too, unless that port listens on a different
+/// address.
 pub fn cluster_address(host: &str, listen: SocketAddr, cluster_listen: SocketAddr) -> String {
     if cluster_listen.ip().is_unspecified() || cluster_listen.ip() == listen.ip() {
         format!("{host}:{}", cluster_listen.port())

@@ -25,10 +25,11 @@ use basalt_types::doctor::Checkup;
 
 pub use members::{Answer, Answers};
 
-/// Most findings of one check, severity and location that are listed.
-const LISTED: usize = 20;
+/// Maximum number of listed findings with the same check, severity and location.
+const MAX_LISTED_FINDINGS: usize = 20;
 
-/// Judges the cluster. With a `target`, only that member has been asked, and only what concerns it is reported.
+/// Combines the state and the members' answers into findings. With a `target`, only that member has been asked, and
+/// only findings about it are reported.
 pub fn conclude(
     state: &ClusterState,
     standing: &Standing,
@@ -50,24 +51,24 @@ pub fn conclude(
         }
     }
     if checkup.hosts.is_empty() {
-        // The checks had no measurements.
+        // No member has answered, so no check can count as passed.
         checkup.passed.clear();
     }
-    shorten(&mut checkup.findings);
+    truncate_findings(&mut checkup.findings);
     checkup.conclude();
     checkup
 }
 
-/// Replaces the findings past [`LISTED`] by their number.
-fn shorten(findings: &mut Vec<Finding>) {
+/// Replaces the findings past [`MAX_LISTED_FINDINGS`] by their number.
+fn truncate_findings(findings: &mut Vec<Finding>) {
     let mut counts: BTreeMap<[String; 3], usize> = BTreeMap::new();
     findings.retain(|one| {
         let count = counts.entry([&one.severity, &one.station, &one.location].map(String::clone)).or_default();
         *count += 1;
-        *count <= LISTED
+        *count <= MAX_LISTED_FINDINGS
     });
-    for ([severity, check, location], count) in counts.into_iter().filter(|(_, count)| *count > LISTED) {
-        let what = format!("{} more findings of this check are not listed", count - LISTED);
+    for ([severity, check, location], count) in counts.into_iter().filter(|(_, count)| *count > MAX_LISTED_FINDINGS) {
+        let what = format!("{} more findings of this check are not listed", count - MAX_LISTED_FINDINGS);
         findings.push(Finding::new(&severity, &check, what, "fix the others first").at(&location));
     }
 }

@@ -26,7 +26,8 @@ struct Origin {
     protocol: Protocol,
     certificate: String,
     fingerprint: Option<Fingerprint>,
-    /// A download that follows redirects under one policy is no answer to a request under another.
+    /// Requests with different policies cannot share a download, because the policy limits the redirects that it
+    /// follows.
     policy: ServerPolicy,
 }
 

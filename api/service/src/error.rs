@@ -65,7 +65,7 @@ impl Error {
     }
 }
 
-/// Fails if there is a reason to.
+/// Returns the error in `reason`, if there is one.
 pub(crate) fn refuse(reason: Option<Error>) -> Result<(), Error> {
     reason.map_or(Ok(()), Err)
 }
@@ -73,13 +73,13 @@ pub(crate) fn refuse(reason: Option<Error>) -> Result<(), Error> {
 impl From<Rejected> for Error {
     fn from(rejected: Rejected) -> Self {
         match rejected {
-            Rejected::NotFound { what, name } => Error::NotFound(format!("{} {name:?}", capital(&what))),
+            Rejected::NotFound { what, name } => Error::NotFound(format!("{} {name:?}", capitalize(&what))),
             // An Ansible module compares this exact text.
             Rejected::AlreadyExists { what, .. } if what == "certificate" => {
                 Error::Conflict("Certificate already in trust store".into())
             }
             Rejected::AlreadyExists { what, name } => {
-                Error::Conflict(format!("{} {name:?} already exists", capital(&what)))
+                Error::Conflict(format!("{} {name:?} already exists", capitalize(&what)))
             }
             Rejected::Changed { what, generation } => {
                 Error::Changed(format!("the {what} was changed by another request (now at generation {generation})"))
@@ -132,7 +132,7 @@ impl From<PortError> for Error {
 }
 
 /// Capitalises the first letter, as error texts start: `instance` becomes `Instance`.
-fn capital(what: &str) -> String {
+fn capitalize(what: &str) -> String {
     let mut chars = what.chars();
     chars.next().map(|first| first.to_uppercase().chain(chars).collect()).unwrap_or_default()
 }

@@ -22,7 +22,7 @@ const BACKLOG: usize = 8192;
 
 /// A change to an object, to be published as a lifecycle event.
 #[derive(Debug, Clone)]
-pub struct Happening {
+pub struct LifecycleEvent {
     /// Action name, such as `instance-started` (§2.13 of the contract).
     pub action: String,
     /// URL of the object.
@@ -34,7 +34,8 @@ pub struct Happening {
     pub context: serde_json::Map<String, serde_json::Value>,
 }
 
-/// What a request has done to another object than the one at its path. Only the audit log receives it.
+/// An audit record of what a request has done to an object other than the one at its path. Only the audit log receives
+/// it.
 #[derive(Debug)]
 pub struct Trace {
     pub who: Identity,
@@ -106,14 +107,14 @@ impl EventHub {
     }
 
     /// Publishes a lifecycle event.
-    pub fn lifecycle(&self, happening: Happening) {
-        let project = happening.project.as_ref().map(ToString::to_string).unwrap_or_default();
+    pub fn lifecycle(&self, details: LifecycleEvent) {
+        let project = details.project.as_ref().map(ToString::to_string).unwrap_or_default();
         let metadata = Lifecycle {
-            action: happening.action,
-            source: happening.source,
-            context: happening.context,
-            requestor: happening.requestor,
-            name: happening.name,
+            action: details.action,
+            source: details.source,
+            context: details.context,
+            requestor: details.requestor,
+            name: details.name,
             project: project.clone(),
         };
         let metadata = serde_json::to_value(metadata).unwrap_or_default();
@@ -140,7 +141,10 @@ impl EventHub {
     pub fn location(&self) -> String {
         let view = self.cluster.view();
         let me = view.members.get(&self.cluster.standing().me);
-        me.filter(|_| view.members.len() > 1).map_or_else(|| "none".to_owned(), |m| m.name.to_string())
+        match me {
+            Some(member) if view.members.len() > 1 => member.name.to_string(),
+            Some(_) | None => "none".to_owned(),
+        }
     }
 
     /// Publishes an event received from another member as JSON.

@@ -29,9 +29,6 @@ const MAX_PATTERN: usize = 1 << 20;
 
 impl Filter {
     /// Compiles a filter; an empty one matches everything.
-    ///
-    /// # Errors
-    /// The filter is invalid; the text says why.
     pub fn parse(text: &str) -> Result<Self, Error> {
         let bad = |why: String| Error::invalid("filter", why);
         let mut words = split(text).map_err(bad)?.into_iter().peekable();
@@ -51,19 +48,19 @@ impl Filter {
         Ok(Filter(clauses))
     }
 
-    /// Whether every object matches, so that nobody needs to make one to ask.
-    pub fn takes_all(&self) -> bool {
+    /// Whether the filter is empty, so that callers can skip rendering objects to test them.
+    pub fn matches_all(&self) -> bool {
         self.0.is_empty()
     }
 
     /// Keeps the objects that match, each with its URL.
     pub(crate) fn select<T: Serialize>(&self, all: impl Iterator<Item = (String, T)>) -> Listed<T> {
-        Ok(all.filter(|(_, object)| self.takes(object)).collect())
+        Ok(all.filter(|(_, object)| self.matches(object)).collect())
     }
 
     /// Whether an object matches.
-    pub fn takes(&self, object: &impl Serialize) -> bool {
-        if self.takes_all() {
+    pub fn matches(&self, object: &impl Serialize) -> bool {
+        if self.matches_all() {
             return true;
         }
         let Ok(object) = serde_json::to_value(object) else { return false };
@@ -148,7 +145,7 @@ mod tests {
             "config": {"image.os": "ubuntu", "user.a b": "x"}, "profiles": ["default", "web"],
             "state": {"cpu": {"usage": 5}},
         });
-        Filter::parse(filter).unwrap().takes(&object)
+        Filter::parse(filter).unwrap().matches(&object)
     }
 
     #[test]

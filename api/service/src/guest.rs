@@ -8,11 +8,12 @@ use basalt_model::instance::Instance;
 use basalt_model::keys::instance as keys;
 
 use crate::error::Error;
-use crate::event::Happening;
+use crate::event::LifecycleEvent;
 use crate::service::Service;
 
-/// How long a guest waits when it takes back that it is ready: each change goes through the whole cluster.
-const PAUSE: Duration = Duration::from_secs(1);
+/// Delay before a guest's ready mark is cleared. It limits the rate of changes, each of which is replicated to the
+/// whole cluster.
+const UNREADY_DELAY: Duration = Duration::from_secs(1);
 
 pub fn is_marked_ready(instance: &Instance) -> bool {
     keys::VOLATILE_LAST_STATE_READY.of(&instance.spec.config)
@@ -21,20 +22,20 @@ pub fn is_marked_ready(instance: &Instance) -> bool {
 /// Records whether the guest is ready, and notifies waiting clients.
 pub async fn set_ready(service: &Service, instance: &Instance, is_ready: bool) -> Result<(), Error> {
     let Instance { id, name, project, placement, .. } = instance;
-    // On its other connections, the guest may ask for the same or the opposite.
+    // Serializes requests that the guest sends on several connections at once.
     let _lock = service.locks.take(format!("status of {id}")).await?;
     if service.latest().instances.get(id).is_none_or(|now| is_ready == is_marked_ready(now)) {
         return Ok(());
     }
     if !is_ready {
-        tokio::time::sleep(PAUSE).await;
+        tokio::time::sleep(UNREADY_DELAY).await;
     }
     let (_, epoch) =
         placement.owner().ok_or_else(|| Error::Conflict("the instance is not placed on a member".into()))?;
     let set = [(keys::VOLATILE_LAST_STATE_READY.name().to_owned(), Some(is_ready.to_string()))].into();
     service.tasks.propose(Command::Instance(InstanceCommand::SetVolatile { id: *id, epoch, set })).await?;
     if is_ready {
-        service.tasks.events.lifecycle(Happening {
+        service.tasks.events.lifecycle(LifecycleEvent {
             action: "instance-ready".into(),
             source: format!("/1.0/instances/{name}"),
             name: name.to_string(),

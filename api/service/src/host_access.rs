@@ -1,8 +1,8 @@
 //! Keeps a role on a project from reaching the host, or another project.
 //!
-//! Apply confines restricted projects, whoever asks. In any other project, only an administrator may give an instance
-//! access to its host. Others can view, start and stop such an instance, but cannot change or enter it, nor change the
-//! profiles and volumes that it uses.
+//! The state machine confines restricted projects for every caller. In any other project, only an administrator may
+//! give an instance access to its host. Others can view, start and stop such an instance, but cannot change or enter
+//! it, nor change the profiles and volumes that it uses.
 
 use basalt_model::access::Need;
 use basalt_model::instance::Instance;
@@ -13,13 +13,14 @@ use crate::error::Error;
 use crate::identity::Identity;
 
 /// Whether the request can read or change what runs in a guest, and its caller is not an administrator.
-fn is_checked(who: &Identity) -> bool {
+fn needs_check(who: &Identity) -> bool {
     let enters = matches!(who.need, Need::Console | Need::Guest | Need::Protect | Need::Recover | Need::Edit);
     enters && !who.rights.on_server(Need::Cluster)
 }
 
-/// Whether the objects of a project may lead beyond it. Other projects can share those of the default one.
-fn is_open(state: &ClusterState, project: &ProjectName) -> bool {
+/// Whether the objects of a project may give access to a host or to another project. The default project always may,
+/// because other projects can share its objects.
+fn is_unconfined(state: &ClusterState, project: &ProjectName) -> bool {
     project.is_default() || state.projects.get(project).is_some_and(|found| !restriction::restricted(found))
 }
 
@@ -33,7 +34,7 @@ fn refusal(object: &str, setting: &str, project: &ProjectName) -> Error {
 
 /// Checks that the caller may use an instance of one of its projects for its request.
 pub(crate) fn check_instance(who: &Identity, state: &ClusterState, instance: &Instance) -> Result<(), Error> {
-    if !is_checked(who) {
+    if !needs_check(who) {
         return Ok(());
     }
     let planned = instance.placement.moving().map(|moving| (&moving.plan.project, &moving.plan.spec));
@@ -55,16 +56,17 @@ fn check_user(who: &Identity, state: &ClusterState, object: &str, user: &Instanc
 
 /// Checks that the caller may use a volume for its request.
 pub(crate) fn check_volume(who: &Identity, state: &ClusterState, volume: &CustomVolume) -> Result<(), Error> {
-    if !is_checked(who) || !is_open(state, &volume.project) {
+    if !needs_check(who) || !is_unconfined(state, &volume.project) {
         return Ok(());
     }
     let object = format!("storage volume {}", volume.name);
     state.instances_with(volume).try_for_each(|user| check_user(who, state, &object, user))
 }
 
-/// Checks the effect that a command has on `before`. That covers every kind of request, wherever its settings come from.
+/// Checks the effect of applying a command to the state `before`. This covers every kind of request, wherever its
+/// settings come from.
 pub(crate) fn check_command(who: &Identity, before: &ClusterState, command: &Command) -> Result<(), Error> {
-    if !is_checked(who) || !who.rights.projects.keys().any(|project| is_open(before, project)) {
+    if !needs_check(who) || !who.rights.projects.keys().any(|project| is_unconfined(before, project)) {
         return Ok(());
     }
     let mut after = before.clone();
@@ -104,7 +106,7 @@ fn check_profiles(who: &Identity, before: &ClusterState, after: &ClusterState) -
 }
 
 fn check_volumes(who: &Identity, before: &ClusterState, after: &ClusterState) -> Result<(), Error> {
-    for volume in after.volumes.values().filter(|volume| is_open(after, &volume.project)) {
+    for volume in after.volumes.values().filter(|volume| is_unconfined(after, &volume.project)) {
         let Some(earlier) = before.volumes.get(&volume.id) else { continue };
         if earlier != volume || after.instances_with(volume).count() > before.instances_with(earlier).count() {
             check_volume(who, before, earlier)?;

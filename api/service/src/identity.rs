@@ -34,7 +34,7 @@ impl PeerCertificate {
     }
 }
 
-/// Where a caller has the need of its request.
+/// The scope in which a caller has the right that its request needs.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Trust {
@@ -59,8 +59,8 @@ pub struct ForwardedIdentity {
     /// Login that a browser used.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub login: Option<LoginId>,
-    /// Version of the state that the caller's rights were read from, unless `access` says all about them. A member that
-    /// receives the request waits for this version, and reads them again.
+    /// Version of the state that the caller's rights were read from; `None` if `access` describes them fully. A member
+    /// that receives the request waits for this version, and reads the rights again.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub checked_at: Option<Version>,
 }
@@ -71,7 +71,7 @@ pub struct ForwardedIdentity {
 pub enum Protocol {
     Unix,
     Tls,
-    /// Another member, for itself.
+    /// Another member, acting on its own behalf.
     Cluster,
     Oidc,
     Local,
@@ -99,10 +99,11 @@ pub struct Identity {
     pub from_member: bool,
     /// Certificate of a TLS caller connected directly to this member.
     pub certificate: Option<Arc<PeerCertificate>>,
-    /// Need of the request.
+    /// The right that the request needs.
     pub need: Need,
     pub rights: Arc<Rights>,
-    /// Other members take such a caller for the unix socket, so this member must end its streams.
+    /// Set for a login that exists only in this member's memory. Other members treat the caller as the unix socket, so
+    /// this member must end its streams when the login ends.
     pub local_login: Option<LocalLogin>,
 }
 
@@ -133,7 +134,7 @@ impl Identity {
 
     /// Returns who the caller is; `None` if it is untrusted, or is a member.
     pub fn id(&self) -> Option<IdentityId> {
-        self.seen.id().filter(|_| self.seen.access != Trust::Untrusted)
+        if self.seen.access == Trust::Untrusted { None } else { self.seen.id() }
     }
 
     /// Returns the name to show for the caller.
@@ -146,8 +147,9 @@ impl Identity {
         matches!(self.seen.access, Trust::Full | Trust::Projects(_))
     }
 
-    /// Whether the caller has the need of its request on the whole server. For [`Need::View`], that includes viewers.
-    pub fn full(&self) -> bool {
+    /// Whether the caller has the right that its request needs on the whole server. For [`Need::View`], that includes
+    /// viewers.
+    pub fn has_full_access(&self) -> bool {
         self.seen.access == Trust::Full
     }
 
@@ -161,7 +163,7 @@ impl Identity {
         !permanent && self.seen.access != Trust::Untrusted
     }
 
-    /// Whether the caller has the need of its request in a project.
+    /// Whether the caller has the right that its request needs in a project.
     pub fn sees(&self, project: &ProjectName) -> bool {
         match &self.seen.access {
             Trust::Full => true,
@@ -191,13 +193,13 @@ impl Identity {
                     [one] => format!("project {one}"),
                     _ => format!("projects {}", names.join(", ")),
                 };
-                Error::Forbidden(format!("this certificate is restricted to {own}: use one without restrictions"))
+                Error::Forbidden(format!("this certificate is restricted to {own}: ask an administrator"))
             }
             Trust::Full | Trust::Metrics | Trust::Untrusted => Error::NotTrusted,
         }
     }
 
-    /// Returns the error for a request whose need the caller does not have, in a project or at all.
+    /// Returns the error for a caller that lacks the right `need`, in a project or everywhere.
     pub fn lacks(&self, need: Need, project: Option<&ProjectName>) -> Error {
         let place = project.map(|project| format!(" in project {project}")).unwrap_or_default();
         Error::Forbidden(format!(
@@ -245,9 +247,12 @@ pub fn all(view: &StateView) -> std::collections::BTreeSet<IdentityId> {
     view.access.identities.keys().cloned().chain(certificates).collect()
 }
 
-/// Returns the trusted certificate that an identity is.
+/// Returns the trusted certificate of a TLS identity.
 pub fn certificate<'a>(view: &'a StateView, id: &IdentityId) -> Option<&'a Certificate> {
-    view.certificates.get(&Fingerprint::new(id.id.as_str()).ok().filter(|_| id.method == Method::Tls)?)
+    if id.method != Method::Tls {
+        return None;
+    }
+    view.certificates.get(&Fingerprint::new(id.id.as_str()).ok()?)
 }
 
 /// Returns the name to show for an identity.
@@ -266,9 +271,6 @@ pub fn granted(known: Option<&Certificate>) -> Trust {
 }
 
 /// Checks that a client certificate may be trusted: readable, currently valid, and not a short RSA key.
-///
-/// # Errors
-/// The certificate fails a check; the text says which.
 pub fn check_certificate(der: &[u8]) -> Result<(), String> {
     use x509_parser::prelude::{FromDer, X509Certificate};
     use x509_parser::public_key::PublicKey;

@@ -174,7 +174,7 @@ async fn update(call: &Call, image: &Image, edit: Edit) -> Outcome {
     }
     let edit = ImageCommand::Edit { image: image.id(), edit: Box::new(edit) };
     call.propose(Command::Image(edit)).await?;
-    call.happened_in("image-updated", url(&image.fingerprint), &image.project);
+    call.publish_project_event("image-updated", url(&image.fingerprint), &image.project);
     outcome::done()
 }
 
@@ -191,7 +191,7 @@ pub async fn refresh(call: Call, text: String) -> Outcome {
     };
     call.start(new, |call, handle| async move {
         let newer = pull::refresh(&call.tasks, &image, &handle).await?;
-        call.happened_in("image-refreshed", location, &image.project);
+        call.publish_project_event("image-refreshed", location, &image.project);
         let mut metadata = Map::new();
         metadata.insert("refreshed".into(), newer.is_some().into());
         if let Some(fingerprint) = newer {
@@ -205,7 +205,7 @@ pub async fn delete(call: Call, text: String) -> Outcome {
     let image = call.image(&text)?;
     call.propose(Command::Image(ImageCommand::Remove(image.id()))).await?;
     let url = url(&image.fingerprint);
-    call.happened_in("image-deleted", url.clone(), &image.project);
+    call.publish_project_event("image-deleted", url.clone(), &image.project);
     let new = New {
         description: "Deleting image",
         resources: vec![("images", url)],

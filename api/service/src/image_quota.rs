@@ -1,4 +1,5 @@
-//! Refuses an image that exceeds its project's quota before it takes the space. Apply makes the final decision.
+//! Refuses an image that exceeds its project's quota before it takes the space. The state machine makes the final
+//! decision.
 
 use basalt_model::quota::{self, Resource};
 use basalt_model::{ClusterState, ProjectName};
@@ -9,7 +10,7 @@ use crate::error::Error;
 #[derive(Debug)]
 pub struct ImageQuota {
     project: ProjectName,
-    /// What the tightest limit leaves; `None` without limits.
+    /// Bytes left under the tightest limit, and that limit's resource; `None` without limits.
     left: Option<(u64, Resource)>,
     taken: u64,
 }
@@ -24,7 +25,7 @@ impl ImageQuota {
     /// Counts more bytes of the image.
     ///
     /// # Errors
-    /// Names the limit that they exceed.
+    /// The image exceeds a limit, which the error names.
     pub fn take(&mut self, bytes: u64) -> Result<(), Error> {
         self.taken = self.taken.saturating_add(bytes);
         let Some((left, resource)) = self.left.as_ref().filter(|(left, _)| self.taken > *left) else { return Ok(()) };

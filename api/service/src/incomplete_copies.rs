@@ -22,7 +22,7 @@ const MOVE_WINDOW_SECS: u64 = 600;
 /// Records that the copy of a volume lacks `what`.
 ///
 /// # Errors
-/// The cluster has not stored it, so the transfer must not complete.
+/// The warning could not be stored, so the transfer must not complete.
 pub(crate) async fn record(tasks: Arc<TaskContext>, volume: VolumeId, what: String) -> Result<(), PortError> {
     raise(&tasks, volume, &what).await.map_err(|error| {
         PortError::Unavailable(format!(
@@ -62,7 +62,7 @@ pub(crate) async fn record_end(tasks: &TaskContext, volume: VolumeId) {
 /// Checks the deletion of an instance or a storage volume.
 ///
 /// # Errors
-/// It is the first one after an incomplete copy.
+/// This is the first deletion after an incomplete copy.
 pub(crate) async fn check_deletion(call: &Call, id: VolumeId) -> Result<(), Error> {
     let Some(volume) = call.view.volume(id) else { return Ok(()) };
     let Some(warning) = call.view.warnings.get(&WarningId(id.0)) else { return Ok(()) };

@@ -145,15 +145,15 @@ fn patched(call: &Call, instance: &Instance, body: Put) -> Result<Spec, Error> {
     })
 }
 
-/// Stores the new configuration. Returns its generation if it concerns the guest, and what to warn the user of.
+/// Stores the new configuration. Returns its generation if the change affects the guest, and warnings for the user.
 async fn update(call: &Call, instance: &Instance, changed: Spec) -> Result<(Option<Generation>, Vec<String>), Error> {
     call.check_tag(|| volatile::tag(instance))?;
     let changed = spec::complete(&call.view, &instance.project, changed, Some(&instance.spec))?;
     spec::unfulfilled::check(&call.view, &instance.project, &changed, Some(&instance.spec))?;
-    let expect = call.bound_to(instance.generation);
+    let expect = call.expected_generation(instance.generation);
     let concerns_guest = !changed.is_same_for_guest(&instance.spec);
     let warnings = spec::warnings(&call.view, &instance.project, &changed, Some(instance));
-    let taken_back = volatile::taken_back(instance, &changed);
+    let taken_back = volatile::withdraw_template_request(instance, &changed);
     let may_resize = changed.devices != instance.spec.devices || changed.profiles != instance.spec.profiles;
     if may_resize {
         spec::check_effect(&call.view, &instance.project, &changed, Some(instance))?;
@@ -166,14 +166,14 @@ async fn update(call: &Call, instance: &Instance, changed: Spec) -> Result<(Opti
     for command in std::iter::once(update).chain(taken_back) {
         call.propose(command).await?;
     }
-    call.happened_to("instance-updated", instance);
+    call.publish_instance_event("instance-updated", instance);
     let updated = call.latest().instances.get(&instance.id).map(|updated| updated.generation);
-    Ok((updated.filter(|_| concerns_guest), warnings))
+    Ok((if concerns_guest { updated } else { None }, warnings))
 }
 
 /// Renames or moves an instance, or sends it to another server.
 pub async fn post(call: Call, name: String, body: Rename) -> Outcome {
-    if send::is_wanted(&call, &body) {
+    if send::targets_other_server(&call, &body) {
         return send::instance(call, &name, body).await;
     }
     let instance = call.instance(&name)?;
@@ -184,7 +184,7 @@ pub async fn post(call: Call, name: String, body: Rename) -> Outcome {
     let rename = Command::Instance(InstanceCommand::Rename { id: instance.id, name: to.clone() });
     stopped::check(&call, &instance, &rename, "Renaming of running instance not allowed")?;
     call.propose(rename).await?;
-    call.happened("instance-renamed", format!("/1.0/instances/{to}"), Some(&instance.project));
+    call.publish_event("instance-renamed", format!("/1.0/instances/{to}"), Some(&instance.project));
     let new = New { resources: instance_resources(&to), ..call.instance_operation("Renaming instance", &instance) };
     call.finished(new)
 }

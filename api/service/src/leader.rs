@@ -1,4 +1,4 @@
-//! Questions for the leader, which alone knows the load of all members: where instances would be placed.
+//! Placement requests that only the leader can answer, because only it knows the load of all members.
 
 use basalt_model::NodeId;
 use basalt_model::port::{Liveness, Load};
@@ -17,7 +17,7 @@ impl Liveness for Loads<'_> {
 }
 
 impl Call {
-    /// Checks that this member should respond to a question for the leader.
+    /// Returns [`Error::Elsewhere`] if another member is the leader, unless the request has already been forwarded.
     pub(crate) fn on_leader(&self) -> Result<(), Error> {
         match self.tasks.cluster.standing().leader {
             Some(leader) if !self.who.from_member => self.on(leader),

@@ -10,7 +10,7 @@ use basalt_types::network::Lease;
 use crate::error::Error;
 use crate::identity::Identity;
 
-/// What a member cannot set up, each with the reason: text forms of the keys of networks, or of the ids of instances.
+/// Errors of a member, by network key or instance id in text form.
 pub type Errors = BTreeMap<String, String>;
 
 /// A member's answer: the error says why it has not applied the change yet.

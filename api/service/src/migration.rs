@@ -62,7 +62,7 @@ fn is_own_operation(state: &ClusterState, url: &str) -> bool {
 }
 
 /// Lets another server, or its client, connect to an operation that is about to start. Only the response has the secrets.
-fn awaited(handle: &Handle) -> Transport {
+fn await_connection(handle: &Handle) -> Transport {
     let (secret, control) = handle.socket();
     handle.private(CONTROL, json!(secret));
     let (secret, files) = handle.socket();
@@ -70,8 +70,8 @@ fn awaited(handle: &Handle) -> Transport {
     Transport::Awaited { control, files }
 }
 
-/// Does `work` for as long as the caller may ask for it.
-async fn permitted<T>(lease: &Lease, work: impl Future<Output = Result<T, PortError>>) -> Result<T, PortError> {
+/// Runs `work`, and aborts it if the caller loses its permissions.
+async fn while_permitted<T>(lease: &Lease, work: impl Future<Output = Result<T, PortError>>) -> Result<T, PortError> {
     tokio::select! {
         done = work => done,
         () = lease.ended() => Err(PortError::Unavailable("the permissions of the client that requested the copy have changed".into())),
@@ -92,7 +92,7 @@ pub(crate) fn send(call: &Call, new: New, target: Option<Target>, payload: Paylo
     call.start(New { class, may_cancel: true, ..new }, |call, handle| {
         let way = match peer {
             Some(peer) => Transport::Dialled(peer),
-            None => awaited(&handle),
+            None => await_connection(&handle),
         };
         async move {
             let notify = reporter(&handle);
@@ -102,7 +102,7 @@ pub(crate) fn send(call: &Call, new: New, target: Option<Target>, payload: Paylo
                 omission.get_or_init(|| what.clone());
                 incomplete_copies::record(call.tasks.clone(), volume, what).boxed()
             };
-            let sent = permitted(&lease, call.ports.migrations.send(way, payload, &*notify, &omits)).await;
+            let sent = while_permitted(&lease, call.ports.migrations.send(way, payload, &*notify, &omits)).await;
             let omission = omission.get();
             if omission.is_some() {
                 incomplete_copies::record_end(&call.tasks, volume).await;
@@ -113,7 +113,7 @@ pub(crate) fn send(call: &Call, new: New, target: Option<Target>, payload: Paylo
     })
 }
 
-/// How a new copy comes here.
+/// Which side opens the connection for an incoming copy.
 #[derive(Debug)]
 pub(crate) enum Mode {
     /// This member connects to the other server.
@@ -144,8 +144,8 @@ async fn or_refuse<T>(incoming: Box<dyn Incoming>, begun: Result<T, Error>) -> R
     }
 }
 
-/// Whether a snapshot that the other server offers is one that is here already. Other programs say its time to the second,
-/// or not at all.
+/// Whether an offered snapshot is the same as a local one. Other programs give its time in whole seconds, or not at
+/// all.
 pub(crate) fn is_same(offered: &Offered, name: &str, created_at: Timestamp) -> bool {
     const SECOND: u64 = 1_000_000;
     let has_time = match offered.created_at {
@@ -156,8 +156,8 @@ pub(crate) fn is_same(offered: &Offered, name: &str, created_at: Timestamp) -> b
     has_time && snapshot_name(&offered.name).is_ok_and(|known| known.as_str() == name)
 }
 
-/// Returns the offered snapshots that are missing among those `held` here, and those here that the other server does not
-/// have. With `exclude_older`, those older than the newest common one are not missing.
+/// Returns the offered snapshots that are missing locally, and the local ones that the other server does not have. With
+/// `exclude_older`, snapshots older than the newest common one do not count as missing.
 pub(crate) fn compare_snapshots<'a>(
     offered: Vec<Offered>,
     held: impl Iterator<Item = &'a basalt_model::snapshot::AnySnapshot>,
@@ -174,7 +174,7 @@ pub(crate) fn compare_snapshots<'a>(
     (offered.into_iter().filter(is_missing).collect(), obsolete.iter().map(|held| held.id).collect())
 }
 
-/// Returns the name of a snapshot, with hyphens for what it cannot hold here.
+/// Converts the name of a snapshot from another server, replacing invalid characters with hyphens.
 pub(crate) fn snapshot_name(old: &str) -> Result<SnapshotName, Error> {
     let fits = |char: char| char.is_ascii_alphanumeric() || "-_.:+".contains(char);
     let name: String = old.chars().map(|char| if fits(char) { char } else { '-' }).collect();

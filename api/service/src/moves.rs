@@ -26,7 +26,7 @@ pub async fn delete(call: Call, name: String) -> Outcome {
         let why = format!("Instance {name} is already down for cutover: move it back once it runs");
         return Err(Error::Refused(why));
     }
-    if instance.pending.evacuation.as_ref().is_some_and(Evacuation::under_way) && !call.who.full() {
+    if instance.pending.evacuation.as_ref().is_some_and(Evacuation::under_way) && !call.who.has_full_access() {
         return Err(Error::Forbidden("its member is being evacuated: contact the cluster administrators".into()));
     }
     call.propose(Command::Instance(migrate::abort(instance.id, moving.target_epoch))).await?;

@@ -50,7 +50,7 @@ fn show(call: &Call, network: &Network) -> wire::Network {
         managed: true,
         status: "Created".into(),
         locations: member_names(call),
-        used_by: call.seen(call.view.network_users(&network.id())),
+        used_by: call.visible_urls(call.view.network_users(&network.id())),
         project: network.project.to_string(),
     }
 }
@@ -68,7 +68,7 @@ fn shown_config(network: &Network) -> basalt_types::Map {
     config
 }
 
-/// Returns the name under which a network can be pending: those of other projects cannot.
+/// Returns the pending object of a network. Only networks of the default project can be pending.
 fn pending(id: &NetworkKey) -> Option<Object> {
     id.project.is_default().then(|| Object::Network(id.name.clone()))
 }
@@ -128,14 +128,14 @@ impl Call {
     /// and are listed with the networks of the default project, as far as the request's project may use them.
     pub fn unmanaged(&self) -> Vec<String> {
         let project = self.project().ok().and_then(|name| self.view.projects.get(&name));
-        let open = self.who.full() && project.is_none_or(restriction::opens_host_interfaces);
+        let open = self.who.has_full_access() && project.is_none_or(restriction::opens_host_interfaces);
         if !open || !self.network_projects().is_ok_and(|all| all.iter().any(ProjectName::is_default)) {
             return Vec::new();
         }
         let waiting = self.pending_objects();
         let managed = |name: &str| self.view.networks.get(&NetworkKey::in_default(NetworkName::new(name).ok()?));
         let is_pending = |name: &str| NetworkName::new(name).is_ok_and(|n| waiting.contains_key(&Object::Network(n)));
-        // Such as its tunnels.
+        // Ports that Basalt has added to a managed bridge, such as its tunnels.
         let is_our_port = |name: &str| {
             let bridge = host::master(name).and_then(|master| managed(&master));
             bridge.is_some_and(|bridge| {
@@ -224,7 +224,7 @@ pub async fn create(call: Call, body: wire::Post) -> Outcome {
         return outcome::created(&location);
     }
     let given = span::with_scope(kind, with_parent(&call, &id, kind, body.config)?, None)?;
-    let config = subnet::concrete(&call.view, &id.project, kind, given, None)?;
+    let config = subnet::resolve_auto(&call.view, &id.project, kind, given, None)?;
     let warnings = tunnel::incomplete(&config);
     let description = body.description;
     let project = id.project.clone();
@@ -236,11 +236,11 @@ pub async fn create(call: Call, body: wire::Post) -> Outcome {
     let created = id.clone();
     let creation = async move { of.network_created(created, added.version, removal).await };
     let late = call.complete(pending(&id), creation).await?;
-    call.happened_in("network-created", path(&id), &id.project);
-    outcome::warned(late.notify(outcome::created(&location)), warnings)
+    call.publish_project_event("network-created", path(&id), &id.project);
+    outcome::warned(late.add_warning(outcome::created(&location)), warnings)
 }
 
-/// Refuses a classless reverse zone (RFC 2317): no name of an address is in it, so it would get no records.
+/// Refuses a classless reverse zone (RFC 2317). It would get no records, because no address's reverse name is in it.
 fn refuse_classless(config: &basalt_types::Map) -> Result<(), Error> {
     let key = &keys::bridge::DNS_ZONE_REVERSE_IPV4;
     let prefix = key.text(config).and_then(|zone| zone.strip_suffix(".in-addr.arpa"));
@@ -291,15 +291,15 @@ async fn update(call: &Call, present: &Network, description: String, given: basa
     call.check_tag(|| tag(present))?;
     spec::check_new(&call.view, present.kind.keys(), &given, &present.config)?;
     let given = span::with_scope(present.kind, given, Some(present))?;
-    let config = subnet::concrete(&call.view, &present.project, present.kind, given, Some(present))?;
+    let config = subnet::resolve_auto(&call.view, &present.project, present.kind, given, Some(present))?;
     if call.target().is_some() && call.view.members.len() > 1 && config != present.config {
         return Err(Error::invalid("target", "a network has the same configuration on all members: omit the target"));
     }
     let new_values = spec::new_values(&config, &present.config);
     refuse_classless(&new_values)?;
-    let concerned = await_applied::concerns_hosts((&present.description, &present.config), (&description, &config));
+    let concerned = await_applied::affects_hosts(&present.description, &present.config, &description, &config);
     if concerned {
-        call.check_network_follows(&present.id()).await?;
+        call.check_network_can_apply(&present.id()).await?;
     }
     let has_new_lines = new_values.contains_key(keys::bridge::RAW_DNSMASQ.name());
     if has_new_lines {
@@ -307,7 +307,7 @@ async fn update(call: &Call, present: &Network, description: String, given: basa
     }
     let changed = concerned.then(|| present.id());
     let warnings = tunnel::incomplete(&config);
-    let expect = call.bound_to(present.generation);
+    let expect = call.expected_generation(present.generation);
     let converts = !present.spans() && basalt_model::network::span::is_set(&config);
     let leased = if converts { span::leased(call, present).await } else { Vec::new() };
     let update = if converts {
@@ -316,31 +316,31 @@ async fn update(call: &Call, present: &Network, description: String, given: basa
         NetworkCommand::Update { name: present.id(), expect, description, config }
     };
     let updated = call.propose(Command::Network(update)).await?;
-    // Only each member can tell whether its dnsmasq also starts with the lines.
+    // Only the members can tell whether their dnsmasq starts with the new lines, so a failure reverts the change.
     let late = if has_new_lines {
         let description = present.description.clone();
         let expect = Some(present.generation.next());
         let revert = NetworkCommand::Update { name: present.id(), expect, description, config: present.config.clone() };
         let late = call.network_created(present.id(), updated.version, Command::Network(revert)).await?;
-        call.happened_in("network-updated", path(&present.id()), &present.project);
+        call.publish_project_event("network-updated", path(&present.id()), &present.project);
         late
     } else {
-        call.happened_in("network-updated", path(&present.id()), &present.project);
+        call.publish_project_event("network-updated", path(&present.id()), &present.project);
         call.networks_changed(changed, updated.version).await?
     };
-    let moved = subnet::left_behind(call, present).into_iter().chain(span::renumbered(call, &leased));
-    let moved = moved.chain(subnet::not_followed(call, present));
-    outcome::warned(late.notify(outcome::done()), warnings.into_iter().chain(moved))
+    let moved = subnet::stranded_addresses_warning(call, present).into_iter().chain(span::renumbered(call, &leased));
+    let moved = moved.chain(subnet::restart_warning(call, present));
+    outcome::warned(late.add_warning(outcome::done()), warnings.into_iter().chain(moved))
 }
 
 pub async fn rename(call: Call, name: String, body: wire::Rename) -> Outcome {
     let network = call.network(&name)?;
     let to = NetworkName::new(body.name).map_err(|e| Error::invalid("name", e))?;
-    let fresh = network.beside(to.clone());
+    let fresh = network.in_same_project(to.clone());
     let renamed = call.propose(Command::Network(NetworkCommand::Rename { name: network.id(), to })).await?;
-    call.happened_in("network-renamed", path(&fresh), &fresh.project);
+    call.publish_project_event("network-renamed", path(&fresh), &fresh.project);
     let location = url(&fresh);
-    call.networks_changed([fresh], renamed.version).await?.notify(outcome::created(&location))
+    call.networks_changed([fresh], renamed.version).await?.add_warning(outcome::created(&location))
 }
 
 pub async fn delete(call: Call, name: String) -> Outcome {
@@ -351,6 +351,6 @@ pub async fn delete(call: Call, name: String) -> Outcome {
     }
     let network = call.network(&name)?;
     let deleted = call.propose(Command::Network(NetworkCommand::Remove(network.id()))).await?;
-    call.happened_in("network-deleted", path(&network.id()), &network.project);
-    call.network_deleted(network.kind, deleted.version).await.notify(outcome::done())
+    call.publish_project_event("network-deleted", path(&network.id()), &network.project);
+    call.network_deleted(network.kind, deleted.version).await.add_warning(outcome::done())
 }

@@ -25,7 +25,8 @@ pub(crate) struct NewSnapshot {
 pub(crate) async fn propose(
     call: &Call,
     volume: Volume<'_>,
-    (name, expires_at): (&str, Option<&str>),
+    name: &str,
+    expires_at: Option<&str>,
     command: impl Fn(NewSnapshot) -> Command,
 ) -> Result<NewSnapshot, Error> {
     refuse(wait::lost_owner(&call.view, volume.id))?;

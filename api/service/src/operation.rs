@@ -1,7 +1,7 @@
 //! Operations: calls that continue after the response. Each one lives in the memory of the member that runs it.
 //!
 //! ```text
-//!  start -> Pending -> Running -> Success | Failure | Cancelled -> visible for KEEP, then forgotten
+//!  start -> Pending -> Running -> Success | Failure | Cancelled -> visible for RETENTION, then forgotten
 //! ```
 //! The id is a UUIDv8 that contains the number of its member, so that any member knows which one to ask. Every change
 //! is published as an event, in order. Facts that must survive a crash belong in the replicated state, never here.
@@ -32,9 +32,9 @@ use sockets::Sockets;
 pub use sockets::Waiting;
 
 /// How long a finished operation stays visible.
-const KEEP: Duration = Duration::from_secs(10);
+const RETENTION: Duration = Duration::from_secs(10);
 /// Number of final events kept for members that were disconnected.
-const ENDINGS: usize = 1024;
+const MAX_FINAL_EVENTS: usize = 1024;
 
 /// Returns a new operation id for member `owner`.
 pub fn new_id(owner: NodeId) -> Uuid {
@@ -151,13 +151,13 @@ impl Operations {
                 let mut endings = endings.lock().unwrap_or_else(PoisonError::into_inner);
                 handle.finish(outcome);
                 endings.extend(handle.event(&handle.snapshot()));
-                while endings.len() > ENDINGS {
+                while endings.len() > MAX_FINAL_EVENTS {
                     endings.pop_front();
                 }
             }
             let id = handle.entry.id;
             drop(handle);
-            tokio::time::sleep(KEEP).await;
+            tokio::time::sleep(RETENTION).await;
             known.lock().unwrap_or_else(PoisonError::into_inner).remove(&id);
         });
         begun
@@ -239,7 +239,7 @@ impl Handle {
     }
 
     /// Waits until the operation has finished, and returns its final state.
-    pub async fn over(&self) -> Operation {
+    pub async fn wait_until_done(&self) -> Operation {
         let mut state = self.entry.state.subscribe();
         let ended = state.wait_for(Operation::is_final).await.map(|op| op.clone());
         ended.unwrap_or_else(|_| self.snapshot())
@@ -286,15 +286,12 @@ impl Handle {
         self.change(|op| op.may_cancel = false);
     }
 
-    /// Allows cancellation again: what could not be undone is complete.
-    pub fn completed(&self) {
+    /// Allows cancellation again, after an irreversible step is complete.
+    pub fn allow_cancel(&self) {
         self.change(|op| op.may_cancel = true);
     }
 
     /// Cancels the operation.
-    ///
-    /// # Errors
-    /// The operation cannot be cancelled.
     pub fn cancel(&self) -> Result<(), Error> {
         let snapshot = self.snapshot();
         if snapshot.is_final() || !snapshot.may_cancel {

@@ -8,7 +8,7 @@ use basalt_model::command::PendingCommand;
 use basalt_model::pending::{Object, Parts};
 use basalt_types::Map;
 
-use crate::await_applied::to_the_end;
+use crate::await_applied::run_to_completion;
 use crate::call::Call;
 use crate::error::Error;
 
@@ -43,7 +43,7 @@ impl Call {
         Ok(())
     }
 
-    /// Forgets what was set for an object. Returns whether that was all there is of it.
+    /// Removes the per-member settings of an object. Returns whether the object was only pending.
     pub(crate) async fn remove_pending(&self, object: Object) -> Result<bool, Error> {
         let is_pending = self.pending_parts(&object).is_some();
         if self.latest().pending_objects.contains_key(&object) {
@@ -52,8 +52,8 @@ impl Call {
         Ok(is_pending)
     }
 
-    /// Waits for the `creation` of an object that is in the state by now. If it is undone, the object is pending again,
-    /// with what was set for each member.
+    /// Waits for the `creation` of an object that is already in the state, and then removes its pending record. If the
+    /// creation is undone, the object is pending again, with its per-member settings.
     pub(crate) async fn complete<T: Send + 'static>(
         &self,
         object: Option<Object>,
@@ -61,9 +61,10 @@ impl Call {
     ) -> Result<T, Error> {
         let Some(object) = object.filter(|object| self.pending_parts(object).is_some()) else { return creation.await };
         let call = self.clone();
-        to_the_end(&self.service, async move {
+        run_to_completion(&self.service, async move {
             let created = creation.await;
-            // After any other error, the object exists. It hides a record that stays, and its deletion removes that.
+            // After any error but a refusal, the object exists. If its pending record cannot be removed, the object
+            // hides it, and deleting the object removes it.
             if !matches!(created, Err(Error::Refused(_)))
                 && let Err(error) = call.remove_pending(object).await
             {

@@ -15,7 +15,7 @@ use crate::call::Call;
 use crate::error::Error;
 use crate::filter::Filter;
 use crate::outcome::{self, Listed, Outcome, Shown};
-use crate::volume::edit::all_removed;
+use crate::volume::edit::wait_for_removals;
 use crate::{etag, spec};
 
 /// Returns the overall status of a pool: clients know Created, Pending, Errored.
@@ -49,7 +49,7 @@ fn show(call: &Call, pool: &Pool, node: Option<NodeId>) -> wire::Pool {
         config: shown_config(pool, node),
         status: status(call, pool).into(),
         locations,
-        used_by: call.seen(call.view.pool_users(&pool.name)),
+        used_by: call.visible_urls(call.view.pool_users(&pool.name)),
     }
 }
 
@@ -80,7 +80,7 @@ impl Call {
         !project.is_some_and(|project| quota::hides_pool(project, &pool.name))
     }
 
-    /// Returns the member whose part is requested: the one in `target=`, or the only member of the cluster.
+    /// Returns the member whose view of a pool is requested: the one in `target=`, or the only member of the cluster.
     fn part(&self) -> Result<Option<NodeId>, Error> {
         let named = self.target().is_some();
         let alone = self.view.members.len() == 1;
@@ -120,7 +120,11 @@ fn is_local(key: &str) -> bool {
 }
 
 /// Checks the configuration that replaces the `present` one, and removes unset keys.
-fn checked(call: &Call, config: basalt_types::Map, present: &basalt_types::Map) -> Result<basalt_types::Map, Error> {
+fn check_config(
+    call: &Call,
+    config: basalt_types::Map,
+    present: &basalt_types::Map,
+) -> Result<basalt_types::Map, Error> {
     spec::check_new(&call.view, pool::TABLE, &config, present)?;
     Ok(config.into_iter().filter(|(_, value)| !value.is_empty()).collect())
 }
@@ -145,10 +149,10 @@ pub async fn create(call: Call, body: wire::Post) -> Outcome {
         "" => Error::invalid("driver", "is missing: btrfs, ceph, dir, shared or zfs"),
         other => Error::invalid("driver", format!("{other:?} is not supported: use btrfs, ceph, dir, shared or zfs")),
     })?;
-    let config = checked(&call, body.config, &basalt_types::Map::new())?;
+    let config = check_config(&call, body.config, &basalt_types::Map::new())?;
     check_driver_keys(kind, &config)?;
     let location = format!("/1.0/storage-pools/{name}");
-    let outdated = spec::root_disk::on_fuse(&call.view, &name, kind);
+    let outdated = spec::root_disk::zfs_fuse_warning(&call.view, &name, kind);
     let object = Object::Pool(name.clone());
     let waiting = call.pending_parts(&object).unwrap_or_default();
     if !waiting.driver.is_empty() && waiting.driver != kind.as_str() {
@@ -176,8 +180,11 @@ pub async fn create(call: Call, body: wire::Post) -> Outcome {
     }
     let member_config: BTreeMap<NodeId, basalt_types::Map> =
         waiting.members.into_iter().filter(|(_, config)| !config.is_empty()).collect();
-    let (config, member_config) =
-        if kind.is_shared() { (for_all(config, member_config)?, BTreeMap::new()) } else { (config, member_config) };
+    let (config, member_config) = if kind.is_shared() {
+        (merge_member_config(config, member_config)?, BTreeMap::new())
+    } else {
+        (config, member_config)
+    };
     let pool = Pool {
         name: name.clone(),
         kind,
@@ -190,12 +197,12 @@ pub async fn create(call: Call, body: wire::Post) -> Outcome {
     call.propose(Command::Pool(PoolCommand::Add(pool))).await?;
     let of = call.clone();
     let late = call.complete(Some(object), async move { of.pool_created(name).await }).await?;
-    call.happened("storage-pool-created", location.clone(), None);
-    outcome::warned(late.notify(outcome::created(&location)), outdated)
+    call.publish_event("storage-pool-created", location.clone(), None);
+    outcome::warned(late.add_warning(outcome::created(&location)), outdated)
 }
 
-/// Makes the keys that were given for single members those of a shared pool, which is the same on all.
-fn for_all(
+/// Merges the per-member keys into the configuration of a shared pool, which must be the same on all members.
+fn merge_member_config(
     mut config: basalt_types::Map,
     of_members: BTreeMap<NodeId, basalt_types::Map>,
 ) -> Result<basalt_types::Map, Error> {
@@ -215,10 +222,10 @@ pub async fn delete(call: Call, name: String) -> Outcome {
     }
     let pool = call.pool(&name)?;
     if call.view.pool_users(&pool.name).is_empty() {
-        all_removed(&call, &pool.name).await;
+        wait_for_removals(&call, &pool.name).await;
     }
     call.propose(Command::Pool(PoolCommand::Remove(pool.name))).await?;
-    call.happened("storage-pool-deleted", format!("/1.0/storage-pools/{name}"), None);
+    call.publish_event("storage-pool-deleted", format!("/1.0/storage-pools/{name}"), None);
     outcome::done()
 }
 

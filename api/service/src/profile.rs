@@ -8,7 +8,7 @@ use basalt_model::{Command, Generation, ProfileName};
 use basalt_types::network::Rename;
 use basalt_types::{Map, profile as wire};
 
-use crate::await_applied::{self, Late};
+use crate::await_applied::{self, PendingMembers};
 use crate::call::Call;
 use crate::error::Error;
 use crate::filter::Filter;
@@ -27,7 +27,7 @@ fn show(call: &Call, profile: &Profile) -> wire::Profile {
         description: profile.description.clone(),
         config,
         devices: profile.devices.clone(),
-        used_by: call.seen(users.map(render::instance_url).collect()),
+        used_by: call.visible_urls(users.map(render::instance_url).collect()),
         project: profile.project.to_string(),
     }
 }
@@ -79,7 +79,7 @@ pub async fn create(call: Call, body: wire::Profile) -> Outcome {
     let location = format!("/1.0/profiles/{}", profile.name);
     let project = profile.project.clone();
     call.propose(Command::Profile(ProfileCommand::Add(profile))).await?;
-    call.happened("profile-created", location.clone(), Some(&project));
+    call.publish_event("profile-created", location.clone(), Some(&project));
     outcome::created(&location)
 }
 
@@ -113,14 +113,13 @@ async fn update(call: &Call, present: &Profile, changed: Profile) -> Outcome {
     let after = Profile { config: config.clone(), devices: devices.clone(), ..present.clone() };
     spec::vm::check_users(&call.view, present, &after)?;
     spec::unfulfilled::check_users(&call.view, present, &after)?;
-    let concerned =
-        await_applied::concerns_hosts((&present.description, &present.config), (&changed.description, &config))
-            || devices != present.devices;
+    let concerned = await_applied::affects_hosts(&present.description, &present.config, &changed.description, &config)
+        || devices != present.devices;
     let may_resize = devices != present.devices;
     let update = Command::Profile(ProfileCommand::Update {
         project: changed.project,
         name: changed.name,
-        expect: call.bound_to(present.generation),
+        expect: call.expected_generation(present.generation),
         description: changed.description,
         config,
         devices,
@@ -131,9 +130,10 @@ async fn update(call: &Call, present: &Profile, changed: Profile) -> Outcome {
         crate::root_size::check_content(call, &update, &users).await?;
     }
     let updated = call.propose(update).await?;
-    call.happened("profile-updated", format!("/1.0/profiles/{}", present.name), Some(&present.project));
-    let late = if concerned { call.profile_changed(present, updated.version).await? } else { Late::default() };
-    late.notify(outcome::done())
+    call.publish_event("profile-updated", format!("/1.0/profiles/{}", present.name), Some(&present.project));
+    let late =
+        if concerned { call.profile_changed(present, updated.version).await? } else { PendingMembers::default() };
+    late.add_warning(outcome::done())
 }
 
 pub async fn rename(call: Call, name: String, body: Rename) -> Outcome {
@@ -142,7 +142,7 @@ pub async fn rename(call: Call, name: String, body: Rename) -> Outcome {
     let location = format!("/1.0/profiles/{to}");
     let rename = ProfileCommand::Rename { project: profile.project.clone(), name: profile.name, to };
     call.propose(Command::Profile(rename)).await?;
-    call.happened("profile-renamed", location.clone(), Some(&profile.project));
+    call.publish_event("profile-renamed", location.clone(), Some(&profile.project));
     outcome::created(&location)
 }
 
@@ -151,6 +151,6 @@ pub async fn delete(call: Call, name: String) -> Outcome {
     let source = format!("/1.0/profiles/{}", profile.name);
     let remove = ProfileCommand::Remove { project: profile.project.clone(), name: profile.name };
     call.propose(Command::Profile(remove)).await?;
-    call.happened("profile-deleted", source, Some(&profile.project));
+    call.publish_event("profile-deleted", source, Some(&profile.project));
     outcome::done()
 }

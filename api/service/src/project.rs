@@ -39,7 +39,7 @@ const FILTERING: &str = project::RESTRICTED_DEVICES_NIC_FILTERING.name();
 const NETWORKS: &str = project::RESTRICTED_NETWORKS_ACCESS.name();
 
 fn show(call: &Call, project: &Project) -> wire::Project {
-    let mut held = call.view.held_by(&project.name);
+    let mut held = call.view.objects_in_project(&project.name);
     held.sort_by_key(|object| object.section);
     let suffix = project.name.suffix();
     wire::Project {
@@ -85,12 +85,12 @@ fn config(
         let fixed = FEATURES.iter().find(|feature| feature.name == key);
         !value.is_empty() && !fixed.is_some_and(|feature| feature.default == value || (default && value == "true"))
     });
-    known(view, &spec::new_values(&given, present))?;
+    check_references(view, &spec::new_values(&given, present))?;
     Ok(given)
 }
 
 /// Checks that the objects named in a project's keys exist: a typo would allow or forbid something else.
-fn known(view: &StateView, config: &basalt_types::Map) -> Result<(), Error> {
+fn check_references(view: &StateView, config: &basalt_types::Map) -> Result<(), Error> {
     let missing = |key: &str, what: &str, name: &str| {
         Err(Error::invalid(format!("config.{key}"), format!("there is no {what} {name:?}")))
     };
@@ -174,7 +174,8 @@ pub async fn create(call: Call, mut body: wire::Project) -> Outcome {
     let name = new_name(body.name)?;
     // Without the key, a project shares images: earlier releases stored it only for the others.
     body.config.entry(IMAGES.to_owned()).or_insert_with(|| "true".into());
-    // Not `required`, which refuses interfaces that earlier releases accepted: all on a bridge that have no fixed address.
+    // The default is not `required`, which refuses interfaces that earlier releases accepted: those on a bridge without
+    // a fixed address.
     if project::RESTRICTED.of(&body.config) {
         body.config.entry(FILTERING.to_owned()).or_insert_with(|| "mac".into());
     }
@@ -187,13 +188,13 @@ pub async fn create(call: Call, mut body: wire::Project) -> Outcome {
         name: name.clone(),
     };
     give_networks(&call.view, &mut project);
-    if !call.who.full() {
+    if !call.who.has_full_access() {
         managed::check(&project.config, &basalt_types::Map::new())?;
     }
     unbounded::check(&project, None)?;
     call.propose(Command::Project(ProjectCommand::Add(project))).await?;
     let location = format!("/1.0/projects/{name}");
-    call.happened("project-created", location.clone(), Some(&name));
+    call.publish_event("project-created", location.clone(), Some(&name));
     outcome::created(&location)
 }
 
@@ -201,8 +202,8 @@ pub async fn put(call: Call, name: String, body: Put) -> Outcome {
     let project = find(&call, &name)?;
     let description = body.description.unwrap_or_default();
     let mut config = body.config.unwrap_or_default();
-    // Tools that replace the configuration with a file of their own, such as a preseed, do not name what a new project
-    // gets by itself. Whoever sends back what it has read names the other features, too.
+    // Tools that replace the configuration from a file, such as a preseed, omit the keys that a new project gets
+    // automatically, so those are kept. A client that sends back what it has read includes all feature keys.
     let from_file = FEATURES.iter().any(|key| key.name != IMAGES && !config.contains_key(key.name));
     for key in [IMAGES, FILTERING, NETWORKS] {
         if from_file && let Some(own) = project.config.get(key) {
@@ -225,11 +226,11 @@ async fn update(call: &Call, present: &Project, description: String, given: basa
     let has_own_networks = |project: &Project| project::FEATURES_NETWORKS.of(&project.config);
     let keeps_list = changed.config.get(NETWORKS) == present.config.get(NETWORKS);
     if keeps_list && has_own_networks(&changed) != has_own_networks(present) {
-        // The names were those of other networks.
+        // The listed names referred to the networks of the other project.
         changed.config.remove(NETWORKS);
     }
     give_networks(&call.view, &mut changed);
-    if !call.who.full() {
+    if !call.who.has_full_access() {
         managed::check(&changed.config, &present.config)?;
     }
     unbounded::check(&changed, Some(present))?;
@@ -240,18 +241,23 @@ async fn update(call: &Call, present: &Project, description: String, given: basa
         project::RESTRICTED_NETWORKS_SUBNETS.name(),
     ];
     if confinement_keys.iter().any(|key| changed.config.get(*key) != present.config.get(*key)) {
-        let has_instances = |member| call.view.living_on(member).any(|instance| instance.project == present.name);
-        call.check_members_follow(has_instances).await?;
+        let has_instances =
+            |member| call.view.undeleted_instances_on(member).any(|instance| instance.project == present.name);
+        call.check_members_can_apply(has_instances).await?;
     }
     let update = ProjectCommand::Update {
         name: changed.name,
         // A project manager must not undo a concurrent change that it has no right to make.
-        expect: if call.who.full() { call.bound_to(present.generation) } else { Some(present.generation) },
+        expect: if call.who.has_full_access() {
+            call.expected_generation(present.generation)
+        } else {
+            Some(present.generation)
+        },
         description,
         config: changed.config,
     };
     call.propose(Command::Project(update)).await?;
-    call.happened("project-updated", format!("/1.0/projects/{}", present.name), Some(&present.name));
+    call.publish_event("project-updated", format!("/1.0/projects/{}", present.name), Some(&present.name));
     outcome::done()
 }
 
@@ -260,7 +266,7 @@ pub async fn rename(call: Call, name: String, body: Rename) -> Outcome {
     let to = new_name(body.name)?;
     let rename = ProjectCommand::Rename { name: project.name, to: to.clone() };
     call.propose(Command::Project(rename)).await?;
-    call.happened("project-renamed", format!("/1.0/projects/{to}"), Some(&to));
+    call.publish_event("project-renamed", format!("/1.0/projects/{to}"), Some(&to));
     // The operation belongs to no project: the client listens in a project with neither the old nor the new name, and
     // would never see the end.
     let new = New { description: "Renaming project", ..New::default() };
@@ -273,7 +279,7 @@ pub async fn delete(call: Call, name: String) -> Outcome {
         clear::all(&call, &project.name).await?;
     }
     call.propose(Command::Project(ProjectCommand::Remove(project.name.clone()))).await?;
-    call.happened("project-deleted", format!("/1.0/projects/{}", project.name), None);
+    call.publish_event("project-deleted", format!("/1.0/projects/{}", project.name), None);
     outcome::done()
 }
 

@@ -18,14 +18,14 @@ use basalt_scheduler::backup_due::DueTimes;
 use basalt_types::protection::{Level, Protection, Verdict};
 
 /// Silence after which the last known leader no longer counts. An election takes less.
-const LEADER_LOST: Duration = Duration::from_secs(5);
+const LEADER_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The members that have reported a standby copy of each instance, with its age in seconds.
 pub type Copies = BTreeMap<InstanceId, Vec<(NodeId, u64)>>;
 
 /// Whether this member has had no leader for so long that its state says nothing about the other members.
 pub fn is_cut_off(standing: &Standing) -> bool {
-    standing.stale && standing.last_contact.is_none_or(|silence| silence >= LEADER_LOST)
+    standing.stale && standing.last_contact.is_none_or(|silence| silence >= LEADER_TIMEOUT)
 }
 
 /// Returns the age of the newest standby copy of an instance, in seconds.
@@ -47,7 +47,7 @@ pub struct Assessor<'a> {
 
 impl<'a> Assessor<'a> {
     pub fn new(view: &'a ClusterState, standing: &'a Standing, copies: Option<&'a Copies>, now: Timestamp) -> Self {
-        // Finding these instances reads all of them, and the leader has warned if there are any.
+        // Computing the shortages reads all instances, so it is done only if the leader has raised the warning.
         let mut warnings = view.warnings.values();
         let is_short = warnings.any(|one| one.cause.kind == Kind::FailoverMemory && one.status != Status::Resolved);
         let shortages = if is_short { basalt_scheduler::shortages(view) } else { BTreeMap::new() };
@@ -73,7 +73,8 @@ impl<'a> Assessor<'a> {
     }
 }
 
-/// A state that may be old can show that something is wrong, but not that it is good.
+/// Replaces a good verdict with an unknown one: a stale state can show that something is wrong, but not that it is
+/// good.
 fn without_quorum(verdict: Verdict) -> Verdict {
     if verdict.level != Level::Good {
         return verdict;

@@ -207,11 +207,11 @@ pub async fn name(tasks: &TaskContext, fingerprint: &Fingerprint, options: &Imag
 
 /// Returns the newest auto-updated image of the project from the same source as `wanted`, so that no server needs to be
 /// asked.
-pub fn kept(view: &StateView, project: &ProjectName, wanted: &RemoteImage) -> Option<Fingerprint> {
+pub fn find_auto_updated(view: &StateView, project: &ProjectName, wanted: &RemoteImage) -> Option<Fingerprint> {
     let same = |image: &&Image| image.auto_update && image.update_source.as_ref() == Some(&wanted.source);
     let asked_by_name = !wanted.name.is_empty() && wanted.name == wanted.source.alias;
     let newest = view.images_of(project).filter(same).max_by_key(|image| image.uploaded_at);
-    newest.filter(|_| asked_by_name).map(|image| image.fingerprint.clone())
+    if asked_by_name { newest.map(|image| image.fingerprint.clone()) } else { None }
 }
 
 /// Looks for a newer version of an image at its source, and replaces the image with it. Returns the new fingerprint.

@@ -9,7 +9,7 @@ use basalt_types::{Map, instance as wire};
 use crate::call::Call;
 
 /// Keys of instances whose values reach the guest, and often contain passwords.
-const OF_GUEST: [&str; 5] = [
+const GUEST_SECRET_KEYS: [&str; 5] = [
     instance::CLOUD_INIT_NETWORK_CONFIG.name(),
     instance::CLOUD_INIT_USER_DATA.name(),
     instance::CLOUD_INIT_VENDOR_DATA.name(),
@@ -18,10 +18,10 @@ const OF_GUEST: [&str; 5] = [
 ];
 
 /// Older keys for cloud-init, below `user`.
-const OF_USER: [&str; 4] = ["meta-data", "network-config", "user-data", "vendor-data"];
+const USER_SECRET_KEYS: [&str; 4] = ["meta-data", "network-config", "user-data", "vendor-data"];
 
 /// Keys of the cluster that are or may contain credentials.
-const OF_SERVER: [&str; 4] = [
+const SERVER_SECRET_KEYS: [&str; 4] = [
     cluster::CORE_PROXY_HTTP.name(),
     cluster::CORE_PROXY_HTTPS.name(),
     cluster::NETWORK_OVN_CLIENT_KEY.name(),
@@ -41,9 +41,9 @@ impl Configured for Map {
     fn blank(&mut self) {
         let families = [instance::CLOUD_INIT_SSH_KEYS, instance::ENVIRONMENT, instance::SMBIOS11];
         blank(self, |key| {
-            OF_GUEST.contains(&key)
+            GUEST_SECRET_KEYS.contains(&key)
                 || families.iter().any(|family| family.rest(key).is_some())
-                || instance::USER.rest(key).is_some_and(|rest| OF_USER.contains(&rest))
+                || instance::USER.rest(key).is_some_and(|rest| USER_SECRET_KEYS.contains(&rest))
         });
     }
 }
@@ -78,7 +78,7 @@ impl Call {
         object
     }
 
-    /// Whether the caller may read the secrets of a profile: it reaches into guests that can use it.
+    /// Whether the caller may read the secrets of a profile, because it can access guests that may use the profile.
     pub(crate) fn reads_secrets_of(&self, profile: &Profile) -> bool {
         let uses = |project: &ProjectName| self.view.profile_project(project) == profile.project;
         self.who.may(Need::Guest, &profile.project)
@@ -90,7 +90,7 @@ impl Call {
         if !self.who.rights.on_server(Need::Inspect) {
             config.clear();
         } else if !self.who.rights.on_server(Need::Cluster) {
-            blank(&mut config, |key| OF_SERVER.contains(&key));
+            blank(&mut config, |key| SERVER_SECRET_KEYS.contains(&key));
         }
         config
     }

@@ -59,8 +59,9 @@ fn last_used(at: Timestamp) -> String {
     if at == Timestamp::NEVER { "1970-01-01T00:00:00Z".to_owned() } else { clock::text(at) }
 }
 
-/// Keys that LXD or Incus refuse. Their clients send all that they see when they move an instance there, or refresh a copy.
-const OURS: [&str; 11] = [
+/// Keys that are hidden from clients because LXD or Incus refuse them. Their clients send all visible keys when they
+/// move an instance to such a server, or refresh a copy there.
+const HIDDEN_KEYS: [&str; 11] = [
     keys::instance::VOLATILE_CLOUD_INIT_SEED.name(),
     keys::instance::VOLATILE_IDMAP_SIZE.name(),
     keys::instance::VOLATILE_LAST_STATE_MEMORY.name(),
@@ -80,7 +81,7 @@ pub fn instance(view: &StateView, instance: &Instance) -> wire::Instance {
     let status = status(view, instance);
     let power = if matches!(status, Status::Running | Status::Frozen) { "RUNNING" } else { "STOPPED" };
     let shown = |mut config: Map| {
-        config.retain(|key, _| !OURS.contains(&key.as_str()));
+        config.retain(|key, _| !HIDDEN_KEYS.contains(&key.as_str()));
         config.entry(keys::instance::VOLATILE_LAST_STATE_POWER.to_string()).or_insert_with(|| power.into());
         config
     };
@@ -117,7 +118,7 @@ pub(crate) fn plan(view: &StateView, instance: &Instance, live: &Live) -> Plan {
 }
 
 /// Adds to a plan what happens to the guest of an instance that is moved while it runs.
-pub(crate) fn on_its_way(plan: Plan, instance: &Instance, live: &Live) -> Plan {
+pub(crate) fn with_running_guest(plan: Plan, instance: &Instance, live: &Live) -> Plan {
     let guest = match instance.spec.kind {
         Kind::Container => Guest::Restarts,
         Kind::VirtualMachine => Guest::Runs,
@@ -135,7 +136,7 @@ pub fn full(view: &StateView, instance: &Instance, live: Option<&LiveState>, sta
         placement: None,
         protection: None,
         not_backed_up: saved.map(|found| crate::saved_disks::left_out(view, found, true)).unwrap_or_default(),
-        backup_warning: saved.and_then(|found| crate::saved_disks::long_pause(view, found)),
+        backup_warning: saved.and_then(|found| crate::saved_disks::long_pause_warning(view, found)),
         state: State {
             standby_age,
             standby_warnings: view.standby_warnings(instance),
@@ -151,7 +152,7 @@ fn has_scheduled_backups(view: &StateView, instance: &Instance) -> bool {
     let has_series = |target: &basalt_model::BackupTargetName| {
         view.series.contains_key(&(VolumeId::from(instance.id), target.clone()))
     };
-    instance.made() && (has_target || view.backup_targets.keys().any(has_series))
+    instance.has_root_volume() && (has_target || view.backup_targets.keys().any(has_series))
 }
 
 /// Converts the backups of a volume that can be downloaded, oldest first. The root volume of an instance has the
@@ -194,7 +195,7 @@ pub(crate) fn snapshot(view: &StateView, instance: &Instance, snapshot: &Snapsho
         expires_at: clock::text(snapshot.expires_at),
         last_used_at: last_used(Timestamp::NEVER),
         stateful: spec.saved_memory().is_some(),
-        size: number(snapshot.size),
+        size: saturating_i64(snapshot.size),
         architecture: spec.architecture.clone(),
         config: spec.config.clone(),
         devices: spec.devices.clone(),
@@ -217,29 +218,32 @@ pub fn only(mut full: wire::Full, fields: Option<&[&str]>) -> wire::Full {
     full
 }
 
-fn number(value: u64) -> i64 {
+fn saturating_i64(value: u64) -> i64 {
     i64::try_from(value).unwrap_or(i64::MAX)
 }
 
 /// Converts the live state. A guest has only a status if it is not running or its owner is offline.
 pub fn state(status: Status, live: Option<&LiveState>) -> State {
     let plain = State { status: status.as_str().into(), status_code: status.code(), ..State::default() };
-    let Some(live) = live.filter(|_| !matches!(status, Status::Stopped | Status::Error)) else { return plain };
-    let root = Disk { usage: number(live.disk_used), total: number(live.disk_total) };
+    if matches!(status, Status::Stopped | Status::Error) {
+        return plain;
+    }
+    let Some(live) = live else { return plain };
+    let root = Disk { usage: saturating_i64(live.disk_used), total: saturating_i64(live.disk_total) };
     State {
         disk: [("root".to_owned(), root)].into_iter().collect(),
         memory: Memory {
-            usage: number(live.memory),
-            usage_peak: number(live.memory_peak),
-            total: number(live.memory_total),
-            swap_usage: number(live.swap),
+            usage: saturating_i64(live.memory),
+            usage_peak: saturating_i64(live.memory_peak),
+            total: saturating_i64(live.memory_total),
+            swap_usage: saturating_i64(live.swap),
             swap_usage_peak: 0,
         },
         network: live.interfaces.iter().map(|i| (i.name.clone(), interface(i))).collect(),
         pid: i64::from(live.pid),
         // At least one process exists, so 0 means unknown. LXD and Incus report that as -1.
-        processes: if live.processes == 0 { -1 } else { number(live.processes) },
-        cpu: Cpu { usage: number(live.cpu_ns), allocated_time: number(allocated_time(live)) },
+        processes: if live.processes == 0 { -1 } else { saturating_i64(live.processes) },
+        cpu: Cpu { usage: saturating_i64(live.cpu_ns), allocated_time: saturating_i64(allocated_time(live)) },
         started_at: clock::text(live.started_at),
         ..plain
     }
@@ -256,10 +260,10 @@ fn interface(live: &LiveInterface) -> Interface {
     Interface {
         addresses: live.addresses.iter().map(|(ip, prefix)| address(*ip, *prefix)).collect(),
         counters: Counters {
-            bytes_received: number(live.bytes_received),
-            bytes_sent: number(live.bytes_sent),
-            packets_received: number(live.packets_received),
-            packets_sent: number(live.packets_sent),
+            bytes_received: saturating_i64(live.bytes_received),
+            bytes_sent: saturating_i64(live.bytes_sent),
+            packets_received: saturating_i64(live.packets_received),
+            packets_sent: saturating_i64(live.packets_sent),
             ..Counters::default()
         },
         hwaddr: live.mac.map(|m| m.to_string()).unwrap_or_default(),

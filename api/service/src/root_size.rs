@@ -1,4 +1,5 @@
-//! Refuses a root `size` below what the disk holds. Only its owner knows that, and applies it only to a running guest.
+//! Refuses a root `size` below the space that the disk uses. Only the owner knows that space, and it applies a new size
+//! only to a running guest.
 
 use basalt_model::instance::{Instance, Kind};
 use basalt_model::pool::PoolKind;
@@ -12,7 +13,7 @@ use crate::error::Error;
 pub(crate) async fn check_content(call: &Call, command: &Command, instances: &[&Instance]) -> Result<(), Error> {
     let mut after = ClusterState::clone(&call.view);
     if after.apply(command).is_err() {
-        // The proposal says why.
+        // The proposal itself will report the error.
         return Ok(());
     }
     for instance in instances {
@@ -38,7 +39,7 @@ pub(crate) async fn check_content(call: &Call, command: &Command, instances: &[&
 /// Returns the new size of a stopped instance's root disk, if that is lower and takes effect.
 fn lowered(before: &ClusterState, after: &ClusterState, instance: &Instance) -> Option<u64> {
     let is_online = instance.placement.owner().is_some_and(|(owner, _)| before.online(owner));
-    if !is_online || !instance.made() || instance.runs() {
+    if !is_online || !instance.has_root_volume() || instance.runs() {
         return None;
     }
     let old = before.root_disk(&instance.project, &instance.spec)?;

@@ -27,9 +27,12 @@ pub(crate) fn left_out(view: &StateView, instance: &Instance, with_volumes: bool
 }
 
 /// Warns if saving an instance with its volumes pauses it for a long time.
-pub(crate) fn long_pause(view: &StateView, instance: &Instance) -> Option<String> {
+pub(crate) fn long_pause_warning(view: &StateView, instance: &Instance) -> Option<String> {
     let saved = view.saved_volumes(instance);
-    let root = view.root_pool(&instance.project, &instance.spec).filter(|_| !saved.is_empty())?;
+    if saved.is_empty() {
+        return None;
+    }
+    let root = view.root_pool(&instance.project, &instance.spec)?;
     let mut pools = saved.iter().map(|(volume, _)| &volume.pool).chain([&root]).filter_map(|name| view.pools.get(name));
     let name = &instance.name;
     let pool = &pools.find(|pool| !pool.kind.copies_at_once())?.name;

@@ -14,13 +14,13 @@ use crate::pull::ImageOptions;
 use crate::{operation, token};
 
 /// Lifetime of a secret.
-const LIFE: Duration = Duration::from_secs(3600);
+const SECRET_LIFETIME: Duration = Duration::from_secs(3600);
 
-/// Most secrets held at a time.
-const MOST: usize = 1000;
+/// Maximum number of unused secrets.
+const MAX_SECRETS: usize = 1000;
 
 /// Digits at the start of a secret that identify the issuing member.
-const TAG: usize = 32;
+const ISSUER_DIGITS: usize = 32;
 
 /// Action that a secret permits.
 #[derive(Debug, Clone)]
@@ -56,7 +56,7 @@ impl Drop for Pending {
 
 /// Returns the member that issued a secret.
 pub(crate) fn owner(secret: &str) -> Option<NodeId> {
-    operation::owner(uuid::Uuid::try_parse(secret.get(..TAG)?).ok()?)
+    operation::owner(uuid::Uuid::try_parse(secret.get(..ISSUER_DIGITS)?).ok()?)
 }
 
 impl Secrets {
@@ -72,7 +72,7 @@ impl Secrets {
         let text = format!("{}{}", operation::new_id(me).simple(), random_secret());
         let used = CancellationToken::new();
         let mut held = self.held();
-        if held.len() >= MOST {
+        if held.len() >= MAX_SECRETS {
             return Err(Error::Unavailable("too many unused secrets: try again later".into()));
         }
         held.insert(token::hash_secret(&text), Held { purpose, used: used.clone() });
@@ -98,7 +98,7 @@ impl Pending {
     /// # Errors
     /// The secret was not used in time.
     pub(crate) async fn used(&self) -> Result<(), Error> {
-        match tokio::time::timeout(LIFE, self.used.cancelled()).await {
+        match tokio::time::timeout(SECRET_LIFETIME, self.used.cancelled()).await {
             Ok(()) => Ok(()),
             Err(_) => Err(Error::Refused("the secret was not used in time".into())),
         }

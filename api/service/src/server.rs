@@ -80,7 +80,8 @@ fn keep_only_certificates(wanted: &mut Map, shown: &Map, stored: &Map) -> Result
         if let Some(stored) = stored.get(key)
             && shown.get(key) == Some(&*value)
         {
-            // A key in it is removed at the end of the upgrade, which also raises the warning.
+            // Keep the stored value. A private key in it is removed at the end of the upgrade, which also raises the
+            // warning.
             value.clone_from(stored);
             continue;
         }
@@ -97,7 +98,7 @@ pub async fn complete(call: &Call, moved: Option<SocketAddr>) -> Outcome {
     if let Some(address) = moved {
         address::announce(call, address).await?;
     }
-    call.happened("config-updated", "/1.0".into(), None);
+    call.publish_event("config-updated", "/1.0".into(), None);
     outcome::done()
 }
 

@@ -1,4 +1,4 @@
-//! Which snapshots of a copy are those of its source.
+//! Matches the snapshots of a copy with those of its source.
 
 use basalt_model::SnapshotId;
 use basalt_model::snapshot::AnySnapshot;
@@ -7,9 +7,9 @@ use basalt_scheduler::snapshot_schedule;
 /// What a refresh does to give a copy the snapshots of its source.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(crate) struct Differences {
-    /// Those of the source that it copies.
+    /// Snapshots of the source that the refresh copies.
     pub(crate) missing: Vec<SnapshotId>,
-    /// Those of the copy that it deletes.
+    /// Snapshots of the copy that the refresh deletes.
     pub(crate) obsolete: Vec<SnapshotId>,
 }
 

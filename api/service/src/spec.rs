@@ -30,9 +30,6 @@ pub use clash::check_users;
 pub use complete::{check_effect, complete, warnings};
 
 /// Parses an instance type.
-///
-/// # Errors
-/// Unknown type.
 pub fn kind(text: &str) -> Result<Kind, Error> {
     match text {
         "container" => Ok(Kind::Container),
@@ -42,9 +39,6 @@ pub fn kind(text: &str) -> Result<Kind, Error> {
 }
 
 /// Parses an architecture, and returns the kernel's name for it.
-///
-/// # Errors
-/// Unknown architecture.
 pub fn architecture(text: &str) -> Result<String, Error> {
     kernel_name(text).map(str::to_owned).map_err(|why| Error::invalid("architecture", why))
 }
@@ -70,9 +64,6 @@ impl From<Map> for Given<'_> {
 }
 
 /// Checks the keys of an instance or a profile, and removes unset ones.
-///
-/// # Errors
-/// Names all unknown and invalid keys.
 pub fn config<'a>(state: &ClusterState, given: impl Into<Given<'a>>) -> Result<Map, Error> {
     let Given { mut config, present } = given.into();
     unsupported::keys(&config)?;
@@ -93,9 +84,6 @@ pub fn changed_volatile(present: &Map, given: &Map, may_set: impl Fn(&str) -> bo
 }
 
 /// Refuses to change volatile keys, which belong to Basalt, except for those that users `may_set`.
-///
-/// # Errors
-/// Names the key.
 pub fn keep_volatile(present: &Map, given: &Map, may_set: impl Fn(&str) -> bool) -> Result<(), Error> {
     match changed_volatile(present, given, may_set).first() {
         Some(key) => Err(Error::invalid(format!("config.{key}"), "cannot be set here: it is managed by Basalt")),
@@ -104,9 +92,6 @@ pub fn keep_volatile(present: &Map, given: &Map, may_set: impl Fn(&str) -> bool)
 }
 
 /// Checks that all members accept the keys of `table` in `config`.
-///
-/// # Errors
-/// Names every invalid key.
 pub fn check(state: &ClusterState, table: &'static [Entry], config: &Map) -> Result<(), Error> {
     plain_text("config", config)?;
     keys::check_units(table, config).map_err(|wrong| Error::keys("config", &wrong))?;
@@ -149,9 +134,6 @@ pub fn plain_text(field: &str, map: &Map) -> Result<(), Error> {
 
 /// Checks the devices of an instance or a profile, and removes unset keys. Values that are already `present` are not
 /// checked: an earlier release may have accepted more, and the user may not have set them in this request.
-///
-/// # Errors
-/// Names the device and the key at fault.
 pub fn devices(state: &ClusterState, mut given: Devices, present: &Devices) -> Result<Devices, Error> {
     for properties in given.values_mut() {
         properties.retain(|_, value| !value.is_empty());
@@ -176,7 +158,7 @@ pub fn devices(state: &ClusterState, mut given: Devices, present: &Devices) -> R
         }
     }
     let all = given.iter().filter_map(|(name, properties)| Some((name.clone(), device::parse(properties).ok()?)));
-    own_places(all, &given, present)?;
+    check_unique_places(all, &given, present)?;
     Ok(given)
 }
 
@@ -194,18 +176,15 @@ fn check_device_name(state: &ClusterState, name: &str) -> Result<(), Error> {
 }
 
 /// Like [`devices`], for devices that a user has just written, and can therefore correct.
-///
-/// # Errors
-/// Names the device and the key at fault.
 pub fn edited_devices(state: &ClusterState, given: Devices, present: &Devices) -> Result<Devices, Error> {
     let given = devices(state, given, present)?;
     network_devices::check(state, &given, present)?;
     Ok(given)
 }
 
-/// Checks that no device in `given` takes the interface name or the path of another one, except those that already have
-/// it in `present`: a guest with such devices does not start.
-fn own_places(
+/// Checks that no device in `given` uses the interface name or the path of another device, because such a guest does
+/// not start. Conflicts that already exist in `present` are ignored.
+fn check_unique_places(
     all: impl IntoIterator<Item = (String, Device)>,
     given: &Devices,
     present: &Devices,
@@ -226,14 +205,14 @@ fn own_places(
     Ok(())
 }
 
-/// Returns what no other device of the instance may have: the key, and its value.
+/// Returns the key and value that must be unique among the devices of an instance, such as a mount path.
 fn place(device: Device) -> Option<(&'static str, String)> {
     match device {
         Device::Nic(nic) => nic.name.map(|name| (keys::nic::NAME.name(), name)),
         Device::Mount(mount) => Some((keys::disk::PATH.name(), mount.path.trim_end_matches('/').to_owned())),
         Device::Volume(disk) => Some(match disk.path {
             Some(path) => (keys::disk::PATH.name(), path.trim_end_matches('/').to_owned()),
-            // A VM would treat them as two disks.
+            // A VM would treat a block volume that is attached twice as two disks.
             None => (keys::disk::SOURCE.name(), format!("{}/{}", disk.pool, disk.volume)),
         }),
         Device::Unix(file) => Some((keys::unix::PATH.name(), file.path)),
@@ -254,9 +233,6 @@ fn invalid_device(name: &str, wrong: InvalidKey) -> Error {
 }
 
 /// Checks that profiles exist, and that none is listed twice.
-///
-/// # Errors
-/// Names the profile.
 pub fn profiles(view: &StateView, project: &ProjectName, given: &[String]) -> Result<Vec<ProfileName>, Error> {
     let mut names: Vec<ProfileName> = Vec::new();
     for text in given {

@@ -7,7 +7,7 @@ use base64::engine::general_purpose::{STANDARD, STANDARD_NO_PAD};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-/// Most addresses in a token: more would not fit on one line of a terminal.
+/// Maximum number of addresses in a token: more would not fit on one line of a terminal.
 const MAX_ADDRESSES: usize = 5;
 
 /// Returns the hash of a token's secret that the state stores: SHA-256 of its hexadecimal text.

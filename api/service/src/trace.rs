@@ -1,4 +1,5 @@
-//! What a request does to other objects than the one at its path. The audit log records it under each of them.
+//! Audit records for what a request does to objects other than the one at its path. The audit log lists each record
+//! under the affected object.
 
 use basalt_model::instance::Instance;
 use basalt_model::volume::CustomVolume;
@@ -37,7 +38,7 @@ impl Call {
             Some(_) => format!("/1.0/instances/{}", index.name),
             None => format!("/1.0/storage-pools/{}/volumes/custom/{}", index.pool, index.name),
         };
-        // The present project of that name may have another tenant.
+        // Use the creation time from the backup, because the current project of that name may belong to another tenant.
         let project_created_at = index.project_created_at.clone().unwrap_or_else(|| clock::text(Timestamp::default()));
         let project = index.project().to_owned();
         self.tasks.events.trace(Trace { who: self.who.clone(), action, object, project, project_created_at });

@@ -1,11 +1,11 @@
-//! Storage volumes: those that users create, and beside them the root volumes of instances and the unpacked images, which
-//! users see but change in other places.
+//! Storage volumes: custom volumes, root volumes of instances, and unpacked images. The last two kinds are listed here,
+//! but are managed through their instances and images.
 //!
 //! ```text
 //!  create, copy, edit, relocate, snapshot --> commands --> replicated state --> the owner's agent does the work
 //!  upload, state, files --------------------------------> the owner itself
 //! ```
-//! Members can have volumes of the same name. A request then has to say which it means: `?target=`.
+//! Different members can have volumes of the same name. A request must then select one with `?target=`.
 
 pub(crate) mod config;
 pub(crate) mod copy;

@@ -33,31 +33,31 @@ pub use root::{moved, not_started, rebuilt, restored};
 pub use transfer::{following, rounds, transferred};
 
 /// Interval between quorum checks.
-const POLL: Duration = Duration::from_secs(5);
+const QUORUM_POLL_INTERVAL: Duration = Duration::from_secs(5);
 /// How long a wait continues without a quorum.
-const TIMEOUT: Duration = Duration::from_secs(60);
+const QUORUM_TIMEOUT: Duration = Duration::from_secs(60);
 /// How long to wait for the remains of a failed creation to disappear.
-const CLEANUP: Duration = Duration::from_secs(120);
+const CLEANUP_TIMEOUT: Duration = Duration::from_secs(120);
 
-/// Calls `look` on every state change until it returns a result.
+/// Calls `check` on every state change until it returns a result.
 pub(crate) async fn until<T>(
     tasks: &TaskContext,
-    mut look: impl FnMut(&StateView) -> Option<Result<T, Error>>,
+    mut check: impl FnMut(&StateView) -> Option<Result<T, Error>>,
 ) -> Result<T, Error> {
     let mut view = tasks.view();
-    let mut blind: Option<Instant> = None;
+    let mut stale_since: Option<Instant> = None;
     loop {
-        if let Some(answer) = look(&view) {
+        if let Some(answer) = check(&view) {
             return answer;
         }
         tokio::select! {
             next = tasks.cluster.changed_since(view.version) => view = next,
-            () = tokio::time::sleep(POLL) => {
+            () = tokio::time::sleep(QUORUM_POLL_INTERVAL) => {
                 let stale = tasks.cluster.standing().stale;
-                let since = blind.get_or_insert_with(Instant::now);
+                let since = stale_since.get_or_insert_with(Instant::now);
                 match stale {
-                    false => blind = None,
-                    true if since.elapsed() > TIMEOUT => {
+                    false => stale_since = None,
+                    true if since.elapsed() > QUORUM_TIMEOUT => {
                         return Err(Error::Unavailable("quorum lost: check whether the change was applied".into()));
                     }
                     true => {}
@@ -76,7 +76,7 @@ pub fn lost_owner(view: &StateView, id: impl Into<VolumeId>) -> Option<Error> {
 }
 
 /// Like [`lost_owner`], for a request that is stored and will therefore be executed later.
-fn put_off(view: &StateView, id: impl Into<VolumeId>) -> Option<Error> {
+fn deferred_error(view: &StateView, id: impl Into<VolumeId>) -> Option<Error> {
     lost_owner(view, id)
         .map(|lost| Error::Unavailable(format!("{lost}; the request will run when the member is back online")))
 }
@@ -94,8 +94,8 @@ pub async fn created(tasks: &TaskContext, id: InstanceId, handle: &Handle) -> Re
         creation(view, instance, handle)
     });
     match following(tasks, handle, PROGRESS, id.into(), made).await {
-        Ok(Made::Whole) => Ok(()),
-        Ok(Made::NotStarted(why)) => Err(Error::Refused(why)),
+        Ok(Creation::Whole) => Ok(()),
+        Ok(Creation::NotStarted(why)) => Err(Error::Refused(why)),
         Err(error) => {
             undo(tasks, id).await;
             Err(error)
@@ -107,13 +107,13 @@ pub async fn created(tasks: &TaskContext, id: InstanceId, handle: &Handle) -> Re
 const PROGRESS: &str = "create_instance_progress";
 
 /// Result of a creation.
-enum Made {
+enum Creation {
     Whole,
     /// The instance exists but could not be started. It is kept, stopped.
     NotStarted(String),
 }
 
-fn creation(view: &StateView, instance: &Instance, handle: &Handle) -> Option<Result<Made, Error>> {
+fn creation(view: &StateView, instance: &Instance, handle: &Handle) -> Option<Result<Creation, Error>> {
     if let Placement::Unplaced { refused } = &instance.placement {
         return match refused {
             Some(why) => Some(Err(Error::Refused(why.clone()))),
@@ -135,15 +135,15 @@ fn creation(view: &StateView, instance: &Instance, handle: &Handle) -> Option<Re
     let why = || report.reason.clone().unwrap_or_else(|| "the member gave no reason".into());
     match report.phase {
         Phase::Failed if !report.made => Some(Err(Error::Refused(format!("Failed creating instance: {}", why())))),
-        Phase::Failed => Some(Ok(Made::NotStarted(format!("Failed to start: {}", why())))),
-        Phase::Running | Phase::Frozen => Some(Ok(Made::Whole)),
+        Phase::Failed => Some(Ok(Creation::NotStarted(format!("Failed to start: {}", why())))),
+        Phase::Running | Phase::Frozen => Some(Ok(Creation::Whole)),
         Phase::Stopped if !instance.settled() => {
             handle.progress(PROGRESS, "Starting");
             None
         }
         Phase::Stopped => match (&report.reason, instance.run.intent) {
-            (Some(why), Intent::Running) => Some(Ok(Made::NotStarted(format!("Failed to start: {why}")))),
-            (Some(_) | None, _) => Some(Ok(Made::Whole)),
+            (Some(why), Intent::Running) => Some(Ok(Creation::NotStarted(format!("Failed to start: {why}")))),
+            (Some(_) | None, _) => Some(Ok(Creation::Whole)),
         },
     }
 }
@@ -162,14 +162,14 @@ async fn undo(tasks: &TaskContext, id: InstanceId) {
         Ok(_) => {
             let gone = until(tasks, |view| (!view.instances.contains_key(&id)).then_some(Ok(())));
             // The deletion is recorded, so the instance is removed even if this times out.
-            let _ = tokio::time::timeout(CLEANUP, gone).await;
+            let _ = tokio::time::timeout(CLEANUP_TIMEOUT, gone).await;
         }
         Err(Error::NotFound(_)) => {}
         Err(error) => tracing::warn!(instance = %id, %error, "cannot clean up after a failed instance creation"),
     }
 }
 
-/// Allows an instance to be deleted. Its protection is meant for a whole one.
+/// Removes the delete protection of an instance whose creation has failed.
 async fn unprotect(tasks: &TaskContext, id: InstanceId) {
     let view = tasks.view();
     let Some(mut spec) = view.instances.get(&id).map(|instance| instance.spec.clone()) else { return };
@@ -196,7 +196,7 @@ pub async fn settled(tasks: &TaskContext, id: InstanceId, request: u64, wanted: 
                 }
             });
         };
-        if let Some(lost) = put_off(view, instance.id) {
+        if let Some(lost) = deferred_error(view, instance.id) {
             return Some(Err(lost));
         }
         let report = instance.current_report().filter(|r| r.request >= request)?;
@@ -219,7 +219,7 @@ pub async fn settled(tasks: &TaskContext, id: InstanceId, request: u64, wanted: 
 pub async fn gone(tasks: &TaskContext, id: InstanceId, request: u64) -> Result<(), Error> {
     until(tasks, |view| {
         let Some(instance) = view.instances.get(&id) else { return Some(Ok(())) };
-        if let Some(lost) = put_off(view, instance.id) {
+        if let Some(lost) = deferred_error(view, instance.id) {
             return Some(Err(lost));
         }
         let report = instance.current_report().filter(|r| r.request >= request && r.phase == Phase::Failed)?;

@@ -29,12 +29,12 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt, BufReader};
 use tokio::sync::Mutex;
 
 use crate::wire::{self, Fields, MAX_PACKET, Malformed, Packets, VERSION};
-use crate::{BUFFER, CREATE, EXCLUSIVE, READ, TRUNCATE, WRITE, bad};
+use crate::{BUFFER, CREATE, EXCLUSIVE, READ, TRUNCATE, WRITE, invalid_data};
 
 /// Time limit for one call to a server.
-const DEADLINE: Duration = Duration::from_secs(60);
+const CALL_TIMEOUT: Duration = Duration::from_secs(60);
 /// Bytes of data in one packet. Every server accepts this size, and some return no more.
-const PIECE: usize = 32 * 1024;
+const CHUNK_BYTES: usize = 32 * 1024;
 /// Longest file name, in bytes.
 const MAX_NAME: usize = 255;
 
@@ -89,12 +89,12 @@ impl Subject<'_> {
     }
 }
 
-fn lost(why: impl std::fmt::Display) -> FileError {
+fn connection_lost(why: impl std::fmt::Display) -> FileError {
     PortError::Unavailable(format!("lost the connection to the guest's file server: {why}")).into()
 }
 
-fn odd() -> FileError {
-    lost("unexpected type of response")
+fn unexpected_response() -> FileError {
+    connection_lost("unexpected type of response")
 }
 
 /// Stream with buffered requests.
@@ -117,10 +117,10 @@ impl Session {
             let mut fields = Fields(&packet);
             match (fields.byte(), fields.u32()) {
                 (Ok(2), Ok(VERSION)) => Ok(()),
-                _ => Err(bad("unsupported protocol version")),
+                _ => Err(invalid_data("unsupported protocol version")),
             }
         };
-        timed(greeting).await?;
+        with_timeout(greeting).await?;
         session.busy = false;
         Ok(session)
     }
@@ -136,7 +136,7 @@ impl Session {
 
     async fn flush(&mut self) -> io::Result<()> {
         if std::mem::replace(&mut self.busy, true) {
-            return Err(bad("an earlier request was aborted"));
+            return Err(invalid_data("an earlier request was aborted"));
         }
         self.stream.write_all(self.out.bytes()).await?;
         self.stream.flush().await?;
@@ -147,55 +147,57 @@ impl Session {
     async fn packet(&mut self) -> io::Result<Vec<u8>> {
         let length = self.stream.read_u32().await? as usize;
         if length > MAX_PACKET {
-            return Err(bad(format!("invalid packet length: {length} bytes")));
+            return Err(invalid_data(format!("invalid packet length: {length} bytes")));
         }
         let mut packet = vec![0; length];
         self.stream.read_exact(&mut packet).await?;
         Ok(packet)
     }
 
-    /// Sends the buffered requests and reads `count` responses. Returns the first refusal, but reads the others too.
+    /// Sends the buffered requests and reads all `count` responses. Returns the first error among them, if any.
     async fn exchange(&mut self, count: u32) -> Result<Vec<Answer>, FileError> {
         let first = self.last.wrapping_sub(count).wrapping_add(1);
         let exchange = async {
             self.flush().await?;
             let mut answers = Vec::new();
             for n in 0..count {
-                let (id, answer) = answer(&self.packet().await?).map_err(bad)?;
+                let (id, answer) = answer(&self.packet().await?).map_err(invalid_data)?;
                 if id != first.wrapping_add(n) {
-                    return Err(bad("response to a different request"));
+                    return Err(invalid_data("response to a different request"));
                 }
                 answers.push(answer);
             }
             self.busy = false;
             Ok(answers)
         };
-        timed(exchange).await?.into_iter().collect()
+        with_timeout(exchange).await?.into_iter().collect()
     }
 
     async fn ask(&mut self, kind: u8, fill: impl FnOnce(&mut Packets)) -> Result<Answer, FileError> {
         self.put(kind, fill);
-        self.exchange(1).await?.pop().ok_or_else(odd)
+        self.exchange(1).await?.pop().ok_or_else(unexpected_response)
     }
 
     /// Marks the session as unusable and returns the error.
     fn give_up(&mut self, why: &str) -> FileError {
         self.busy = true;
-        lost(why)
+        connection_lost(why)
     }
 
     async fn run(&mut self, kind: u8, fill: impl FnOnce(&mut Packets)) -> Result<(), FileError> {
-        let Answer::Done = self.ask(kind, fill).await? else { return Err(odd()) };
+        let Answer::Done = self.ask(kind, fill).await? else { return Err(unexpected_response()) };
         Ok(())
     }
 
     async fn handle(&mut self, kind: u8, fill: impl FnOnce(&mut Packets)) -> Result<Vec<u8>, FileError> {
-        let Answer::Handle(handle) = self.ask(kind, fill).await? else { return Err(odd()) };
+        let Answer::Handle(handle) = self.ask(kind, fill).await? else { return Err(unexpected_response()) };
         Ok(handle)
     }
 
     async fn attributes(&mut self, kind: u8, of: Subject<'_>) -> Result<FileAttributes, FileError> {
-        let Answer::Attributes(found) = self.ask(kind, |out| of.write(out)).await? else { return Err(odd()) };
+        let Answer::Attributes(found) = self.ask(kind, |out| of.write(out)).await? else {
+            return Err(unexpected_response());
+        };
         Ok(found)
     }
 
@@ -240,27 +242,29 @@ impl Session {
     async fn read(&mut self, handle: &[u8], offset: u64, length: usize) -> Result<Bytes, FileError> {
         let mut data = Vec::new();
         while data.len() < length {
-            let pieces = (length - data.len()).div_ceil(PIECE);
+            let pieces = (length - data.len()).div_ceil(CHUNK_BYTES);
             for n in 0..pieces {
-                let at = data.len() + n * PIECE;
+                let at = data.len() + n * CHUNK_BYTES;
                 self.put(ask::READ, |out| {
                     out.string(handle);
                     out.u64(offset.saturating_add(at as u64));
-                    out.u32(u32::try_from((length - at).min(PIECE)).unwrap_or(u32::MAX));
+                    out.u32(u32::try_from((length - at).min(CHUNK_BYTES)).unwrap_or(u32::MAX));
                 });
             }
             for answer in self.exchange(u32::try_from(pieces).unwrap_or(u32::MAX)).await? {
                 let piece = match answer {
                     Answer::Data(piece) => piece,
                     Answer::End => Bytes::new(),
-                    Answer::Done | Answer::Handle(_) | Answer::Names(_) | Answer::Attributes(_) => return Err(odd()),
+                    Answer::Done | Answer::Handle(_) | Answer::Names(_) | Answer::Attributes(_) => {
+                        return Err(unexpected_response());
+                    }
                 };
                 if piece.is_empty() {
                     return Ok(data.into());
                 }
                 data.extend_from_slice(&piece);
                 // Data after a short piece would not be contiguous with it.
-                if piece.len() < PIECE {
+                if piece.len() < CHUNK_BYTES {
                     break;
                 }
             }
@@ -271,10 +275,10 @@ impl Session {
 
     async fn write(&mut self, handle: &[u8], offset: u64, bytes: &[u8]) -> Result<(), FileError> {
         let mut count = 0;
-        for (n, piece) in bytes.chunks(PIECE).enumerate() {
+        for (n, piece) in bytes.chunks(CHUNK_BYTES).enumerate() {
             self.put(ask::WRITE, |out| {
                 out.string(handle);
-                out.u64(offset.saturating_add((n * PIECE) as u64));
+                out.u64(offset.saturating_add((n * CHUNK_BYTES) as u64));
                 out.string(piece);
             });
             count += 1;
@@ -283,8 +287,8 @@ impl Session {
     }
 }
 
-async fn timed<T>(work: impl Future<Output = io::Result<T>>) -> Result<T, FileError> {
-    tokio::time::timeout(DEADLINE, work).await.map_err(lost)?.map_err(lost)
+async fn with_timeout<T>(work: impl Future<Output = io::Result<T>>) -> Result<T, FileError> {
+    tokio::time::timeout(CALL_TIMEOUT, work).await.map_err(connection_lost)?.map_err(connection_lost)
 }
 
 /// Parses a response and the id of its request.
@@ -337,14 +341,14 @@ fn refusal(code: u32, text: &str) -> FileError {
 }
 
 /// Open file, with the stream on which it is open.
-struct Opened {
+struct RemoteFile {
     session: Mutex<Session>,
     handle: Vec<u8>,
     append: bool,
 }
 
 #[async_trait]
-impl OpenFile for Opened {
+impl OpenFile for RemoteFile {
     async fn read_at(&self, offset: u64, length: usize) -> Result<Bytes, FileError> {
         self.session.lock().await.read(&self.handle, offset, length).await
     }
@@ -377,7 +381,7 @@ impl OpenFile for Opened {
 }
 
 /// Directory being listed.
-struct Listed {
+struct RemoteDir {
     session: Mutex<Session>,
     handle: Vec<u8>,
     rest: VecDeque<FileEntry>,
@@ -396,20 +400,22 @@ fn is_dots(name: &OsStr) -> bool {
 }
 
 #[async_trait]
-impl OpenDir for Listed {
+impl OpenDir for RemoteDir {
     async fn next(&mut self, count: usize) -> Result<Vec<FileEntry>, FileError> {
         while self.rest.is_empty() {
             let session = self.session.get_mut();
             match session.ask(ask::READDIR, |out| out.string(&self.handle)).await? {
                 Answer::Names(names) => self.rest = names,
                 Answer::End => return Ok(Vec::new()),
-                Answer::Done | Answer::Handle(_) | Answer::Data(_) | Answer::Attributes(_) => return Err(odd()),
+                Answer::Done | Answer::Handle(_) | Answer::Data(_) | Answer::Attributes(_) => {
+                    return Err(unexpected_response());
+                }
             }
             let dots = self.rest.iter().any(|entry| is_dots(&entry.name));
             self.rest.retain(|entry| is_name(&entry.name) && !is_dots(&entry.name));
             if self.rest.is_empty() {
                 // Otherwise a guest could keep this loop running forever.
-                let left = self.dots.checked_sub(1).filter(|_| dots);
+                let left = if dots { self.dots.checked_sub(1) } else { None };
                 self.dots = left.ok_or_else(|| session.give_up("directory listing without file names"))?;
             }
         }
@@ -438,9 +444,8 @@ impl<S: FileServers> ServedFiles<S> {
         Session::open(&self.0, tree).await
     }
 
-    /// Sends a request with two paths.
-    async fn pair(&self, tree: Tree, how: (u8, &[u8]), paths: [&Path; 2]) -> Result<(), FileError> {
-        let (kind, extension) = how;
+    /// Sends a request with two paths. `extension` is the name of the request if `kind` is `EXTENDED`.
+    async fn send_two_paths(&self, tree: Tree, kind: u8, extension: &[u8], paths: [&Path; 2]) -> Result<(), FileError> {
         let fill = |out: &mut Packets| {
             if kind == ask::EXTENDED {
                 out.string(extension);
@@ -481,14 +486,14 @@ impl<S: FileServers> Files for ServedFiles<S> {
             let mode = SetAttributes { mode: Some(mode), ..SetAttributes::default() };
             session.set(Subject::Handle(&handle), mode).await?;
         }
-        Ok(Arc::new(Opened { session: Mutex::new(session), handle, append: how.append }))
+        Ok(Arc::new(RemoteFile { session: Mutex::new(session), handle, append: how.append }))
     }
 
     async fn open_dir(&self, tree: Tree, path: &Path) -> Result<Box<dyn OpenDir>, FileError> {
         let mut session = self.session(tree).await?;
         let path = absolute(path);
         let handle = session.handle(ask::OPENDIR, |out| Subject::Path(&path).write(out)).await?;
-        Ok(Box::new(Listed { session: Mutex::new(session), handle, rest: VecDeque::new(), dots: 2 }))
+        Ok(Box::new(RemoteDir { session: Mutex::new(session), handle, rest: VecDeque::new(), dots: 2 }))
     }
 
     async fn mkdir(&self, tree: Tree, path: &Path, mode: u32) -> Result<(), FileError> {
@@ -526,27 +531,27 @@ impl<S: FileServers> Files for ServedFiles<S> {
         let from = absolute(from);
         let to = absolute(to);
         if replace {
-            return self.pair(tree, (ask::EXTENDED, wire::POSIX_RENAME), [&from, &to]).await;
+            return self.send_two_paths(tree, ask::EXTENDED, wire::POSIX_RENAME, [&from, &to]).await;
         }
         match self.session(tree).await?.kind(ask::LSTAT, &to).await? {
             Some(_) => Err(FileError::Exists),
-            None => self.pair(tree, (ask::RENAME, b""), [&from, &to]).await,
+            None => self.send_two_paths(tree, ask::RENAME, b"", [&from, &to]).await,
         }
     }
 
     async fn symlink(&self, tree: Tree, target: &Path, path: &Path) -> Result<(), FileError> {
-        self.pair(tree, (ask::SYMLINK, b""), [target, &absolute(path)]).await
+        self.send_two_paths(tree, ask::SYMLINK, b"", [target, &absolute(path)]).await
     }
 
     async fn hard_link(&self, tree: Tree, existing: &Path, path: &Path) -> Result<(), FileError> {
-        self.pair(tree, (ask::EXTENDED, wire::HARD_LINK), [&absolute(existing), &absolute(path)]).await
+        self.send_two_paths(tree, ask::EXTENDED, wire::HARD_LINK, [&absolute(existing), &absolute(path)]).await
     }
 
     async fn readlink(&self, tree: Tree, path: &Path) -> Result<PathBuf, FileError> {
         let path = absolute(path);
         let answer = self.session(tree).await?.ask(ask::READLINK, |out| Subject::Path(&path).write(out)).await?;
-        let Answer::Names(mut names) = answer else { return Err(odd()) };
-        names.pop_front().map(|entry| entry.name.into()).ok_or_else(odd)
+        let Answer::Names(mut names) = answer else { return Err(unexpected_response()) };
+        names.pop_front().map(|entry| entry.name.into()).ok_or_else(unexpected_response)
     }
 }
 

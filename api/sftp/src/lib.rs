@@ -30,9 +30,9 @@ use self::wire::{Code, MAX_DATA, MAX_PACKET, Packets, Request};
 /// Most files and directories that a session may have open.
 const MAX_HANDLES: usize = 1024;
 /// Entries of a directory in one response. Names have at most 255 bytes, so this stays under [`MAX_PACKET`].
-const ENTRIES: usize = 128;
+const ENTRIES_PER_RESPONSE: usize = 128;
 /// Size in bytes at which buffered responses are sent, even if more requests are waiting.
-const FULL: usize = 512 * 1024;
+const FLUSH_THRESHOLD: usize = 512 * 1024;
 /// Bytes of input read at once.
 const BUFFER: usize = 64 * 1024;
 
@@ -48,7 +48,7 @@ const EXCLUSIVE: u32 = 32;
 const FILE_MODE: u32 = 0o644;
 const DIR_MODE: u32 = 0o755;
 
-/// Serves one client until it closes its side, or until `withdrawn` completes. That interrupts no request.
+/// Serves one client until it closes its side, or until `withdrawn` completes. A running request is finished first.
 ///
 /// # Errors
 /// The stream failed, its data is not SFTP, or the client has lost its access.
@@ -64,12 +64,16 @@ where
     let (input, output) = tokio::io::split(stream);
     let mut link = Link { input: BufReader::with_capacity(BUFFER, input), output, answers: Packets::default() };
     let mut session = Session { files, tree, handles: BTreeMap::new(), uploads: BTreeMap::new(), last: 0 };
-    let served = converse(&mut link, &mut session, withdrawn).await;
+    let served = serve_requests(&mut link, &mut session, withdrawn).await;
     session.discard_uploads().await;
     served
 }
 
-async fn converse<S>(link: &mut Link<S>, session: &mut Session, withdrawn: impl Future<Output = ()>) -> io::Result<()>
+async fn serve_requests<S>(
+    link: &mut Link<S>,
+    session: &mut Session,
+    withdrawn: impl Future<Output = ()>,
+) -> io::Result<()>
 where
     S: AsyncRead + AsyncWrite + Unpin,
 {
@@ -86,9 +90,9 @@ where
             return Ok(());
         }
         if is_first {
-            let version = wire::init(&packet).map_err(bad)?;
+            let version = wire::init(&packet).map_err(invalid_data)?;
             if version < wire::VERSION {
-                return Err(bad(format!("the client supports only version {version}")));
+                return Err(invalid_data(format!("the client supports only version {version}")));
             }
             link.answers.version();
             is_first = false;
@@ -100,7 +104,7 @@ where
     }
 }
 
-fn bad(why: impl ToString) -> io::Error {
+fn invalid_data(why: impl ToString) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidData, why.to_string())
 }
 
@@ -114,7 +118,7 @@ struct Link<S> {
 impl<S: AsyncRead + AsyncWrite + Unpin> Link<S> {
     /// Reads a packet; returns false at the end of the stream. Sends all responses before it waits for the client.
     async fn read(&mut self, packet: &mut Vec<u8>) -> io::Result<bool> {
-        if !self.has_whole_packet() || self.answers.bytes().len() >= FULL {
+        if !self.has_whole_packet() || self.answers.bytes().len() >= FLUSH_THRESHOLD {
             self.flush().await?;
         }
         if self.input.fill_buf().await?.is_empty() {
@@ -122,7 +126,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Link<S> {
         }
         let length = self.input.read_u32().await? as usize;
         if length == 0 || length > MAX_PACKET {
-            return Err(bad(format!("invalid packet length: {length} bytes")));
+            return Err(invalid_data(format!("invalid packet length: {length} bytes")));
         }
         packet.resize(length, 0);
         self.input.read_exact(packet).await?;
@@ -153,7 +157,7 @@ struct Session {
     files: Arc<dyn Files>,
     tree: Tree,
     handles: BTreeMap<u32, Handle>,
-    /// By the handle of their new content.
+    /// Uncommitted uploads, by the handle of their new content.
     uploads: BTreeMap<u32, Pending>,
     /// Last handle given out.
     last: u32,
@@ -298,7 +302,8 @@ impl Session {
         }
         let reads_only = how == OpenOptions { read: true, ..OpenOptions::default() };
         let opened = match self.files.open(self.tree, path, how).await {
-            // As in open(2). Incus's client opens whatever it fetches, and then checks its type.
+            // open(2) also opens a directory for reading. The Incus client opens any path first, and then checks its
+            // type.
             Err(FileError::IsDir) if reads_only => Handle::Dir(self.files.open_dir(self.tree, path).await?),
             opened => Handle::File(opened?),
         };
@@ -326,7 +331,7 @@ impl Session {
 
     async fn read_dir(&mut self, id: u32, handle: u32, answers: &mut Packets) -> Answered {
         let Some(Handle::Dir(dir)) = self.handles.get_mut(&handle) else { return Err(NO_HANDLE) };
-        let entries = dir.next(ENTRIES).await?;
+        let entries = dir.next(ENTRIES_PER_RESPONSE).await?;
         let name = |entry: &basalt_port::files::FileEntry| wire::long_name(&entry.name, &entry.attributes);
         let names: Vec<(&OsStr, String, Option<&FileAttributes>)> =
             entries.iter().map(|entry| (entry.name.as_os_str(), name(entry), Some(&entry.attributes))).collect();

@@ -1,8 +1,9 @@
 //! Files that a client overwrites. Their old content stays until the client closes them, so a session that breaks off
 //! changes nothing.
 //!
-//! SFTP has no request for that, and `sshfs` expects a file system. So the session itself sees the new size, and any
-//! request that could tell the difference commits the upload first. The handle then writes to the file directly.
+//! SFTP has no request for an atomic replacement, and `sshfs` expects file system semantics. So the session itself sees
+//! the new size, and any request that could observe the old content commits the upload first. The handle then writes to
+//! the file directly.
 
 use std::path::{Path, PathBuf};
 
@@ -14,7 +15,7 @@ use crate::{Handle, Session, canonical};
 
 /// An upload that is not committed yet.
 pub(crate) struct Pending {
-    /// As the client has named it, in canonical form.
+    /// The path that the client gave, in canonical form.
     path: PathBuf,
     upload: Upload,
     is_written: bool,
@@ -78,7 +79,7 @@ impl Session {
         }
     }
 
-    /// Removes what the client has not completed.
+    /// Discards all uncommitted uploads.
     pub(crate) async fn discard_uploads(&mut self) {
         for pending in std::mem::take(&mut self.uploads).into_values() {
             pending.upload.discard().await;
@@ -104,7 +105,7 @@ impl Pending {
     /// Whether this upload, which has the handle `own`, must be committed before a request.
     fn ends_with(&self, own: u32, request: &Request<'_>) -> bool {
         let is_own = |path: &Path| canonical(path) == self.path;
-        // Clients set attributes before or after the content. That of Incus checks their result, but not that of `Close`.
+        // Clients set attributes before or after writing. The Incus client checks that result, but not that of `Close`.
         let completes = |set: &SetAttributes| self.is_written || set.size.is_some() || set.times.is_some();
         match request {
             Request::Close { handle } | Request::Sync { handle } => *handle == own,

@@ -11,7 +11,7 @@ use basalt_service::identity::Identity;
 use basalt_types::audit::Role;
 use http::{Method, Uri};
 
-use super::Facts;
+use super::RouteFacts;
 use crate::auth::Origin;
 use crate::route::Need;
 
@@ -19,7 +19,7 @@ use crate::route::Need;
 pub(super) struct Attempt {
     pub(super) method: Method,
     pub(super) uri: Uri,
-    pub(super) facts: Facts,
+    pub(super) facts: RouteFacts,
     pub(super) is_forwarded: bool,
     route: Option<MatchedPath>,
     remote: Option<SocketAddr>,
@@ -30,7 +30,7 @@ pub(super) struct Attempt {
 }
 
 impl Attempt {
-    pub(super) fn of(request: &Request, facts: Facts) -> Self {
+    pub(super) fn of(request: &Request, facts: RouteFacts) -> Self {
         let origin = request.extensions().get::<Origin>();
         Attempt {
             method: request.method().clone(),
@@ -76,8 +76,8 @@ impl Attempt {
         self.who.get().map_or(Role::Outsider, |who| caller::role(who, project))
     }
 
-    /// Returns whose rate the request counts towards. It is never the identity, since a tenant can make new ones: it is the
-    /// request's project, or else the caller's first. Callers without a project share one rate.
+    /// Returns the key for the rate limit: the request's project, or else the caller's first project. The identity is
+    /// not used, since a tenant can create new identities. Callers without a project share one key.
     pub(super) fn tenant(&self) -> Option<String> {
         let counts = self.facts.is_recorded && !self.is_forwarded;
         let who = self.who.get().filter(|who| counts && who.trusted() && !is_staff(who))?;

@@ -17,7 +17,7 @@ use hyper::body::{Frame, SizeHint};
 
 use super::attempt::Attempt;
 use crate::body::MAX_JSON;
-use crate::body_buffer::SMALL;
+use crate::body_buffer::MAX_SMALL_BODY;
 use crate::error::Error;
 use crate::reply;
 
@@ -44,7 +44,7 @@ impl HttpBody for Copied {
     ) -> Poll<Option<Result<Frame<Bytes>, axum::Error>>> {
         let next = ready!(Pin::new(&mut self.original).poll_frame(context));
         if let Some(data) = next.as_ref().and_then(|frame| frame.as_ref().ok()?.data_ref()) {
-            let limit = if self.attempt.who.get().is_some_and(Identity::trusted) { MAX_JSON } else { SMALL };
+            let limit = if self.attempt.who.get().is_some_and(Identity::trusted) { MAX_JSON } else { MAX_SMALL_BODY };
             let mut copy = self.attempt.body.lock().unwrap_or_else(PoisonError::into_inner);
             let room = limit.saturating_sub(copy.len());
             copy.extend_from_slice(&data[..data.len().min(room)]);

@@ -23,10 +23,10 @@ use crate::api::Api;
 use crate::body::parse_json;
 
 /// Longest text that a caller can choose, in bytes.
-const LONGEST: usize = 256;
+const MAX_TEXT_BYTES: usize = 256;
 const DISCONNECTED: &str = "the connection ended before the response: the request may have taken effect";
 
-/// What the response says; the default if there was none.
+/// The parts of a response that are recorded. The default value means that no response was sent.
 #[derive(Debug, Default)]
 pub(super) struct Outcome {
     status: u16,
@@ -42,7 +42,7 @@ impl Outcome {
         let status = response.status().as_u16();
         let (error, operation) = envelope.map(|envelope| (envelope.error, envelope.metadata)).unwrap_or_default();
         let error = login.as_ref().and_then(|login| login.failure.clone()).unwrap_or(error);
-        let location = response.headers().get(LOCATION).filter(|_| status == 201);
+        let location = if status == 201 { response.headers().get(LOCATION) } else { None };
         let created = location.map(|url| String::from_utf8_lossy(url.as_bytes()).into_owned());
         Outcome { status, error, created, operation, login }
     }
@@ -61,7 +61,7 @@ pub(super) fn record(api: &Api, attempt: &Attempt, before: StateView, outcome: &
         verb: shortened(attempt.method.as_str(), 16),
         route: attempt.route().to_owned(),
         project: project.map(|project| project.to_string()).unwrap_or_default(),
-        object: shortened(&object, LONGEST),
+        object: shortened(&object, MAX_TEXT_BYTES),
         program: program(attempt, &body).unwrap_or_default(),
         status: outcome.status,
         ..caller_of(attempt, &before, outcome)
@@ -76,7 +76,7 @@ pub(super) fn record(api: &Api, attempt: &Attempt, before: StateView, outcome: &
         record.keys = changed(&body, &present, attempt.method == Method::PUT);
     }
     if let Some(operation) = &outcome.operation {
-        // By the clock that will also time its end, which may come before the response.
+        // Use the clock that also times the end of the operation, which may precede the response.
         record.time.clone_from(&operation.created_at);
         record.action.clone_from(&operation.description);
         record.operation.clone_from(&operation.id);
@@ -96,17 +96,17 @@ pub(super) fn record(api: &Api, attempt: &Attempt, before: StateView, outcome: &
 /// Returns a record with only the kind and the caller.
 fn caller_of(attempt: &Attempt, view: &StateView, outcome: &Outcome) -> Record {
     if let Some(login) = &outcome.login {
-        let identity = shortened(&login.identity, LONGEST);
+        let identity = shortened(&login.identity, MAX_TEXT_BYTES);
         let method = login.method.into();
         let id = identity.split_once('/').map_or("", |(_, id)| id);
         let known = view.access.identities.values().find(|known| known.id.id == id && known.id.to_string() == identity);
-        let name = shortened(known.map_or(id, |known| &known.name), LONGEST);
+        let name = shortened(known.map_or(id, |known| &known.name), MAX_TEXT_BYTES);
         return Record { kind: Kind::Login, identity, name, method, ..Record::default() };
     }
     attempt.who.get().map(|who| caller::record(who, view)).unwrap_or_default()
 }
 
-/// Returns the path of a URL under the one name that each object has in the log.
+/// Returns the decoded path of a URL, with `containers` and `virtual-machines` replaced by `instances`.
 fn canonical(url: &str) -> String {
     let mut segments: Vec<String> = url.split('?').next().unwrap_or_default().split('/').map(unescaped).collect();
     if let Some(collection) =
@@ -135,8 +135,12 @@ fn object(attempt: &Attempt, path: &str, body: &Value, outcome: &Outcome) -> Str
     path.trim_suffix(action).to_owned()
 }
 
+/// Returns the program that an exec request runs, without its arguments.
 fn program(attempt: &Attempt, body: &Value) -> Option<String> {
-    let command = field(body, "command").filter(|_| attempt.route().ends_with("/exec"))?;
+    if !attempt.route().ends_with("/exec") {
+        return None;
+    }
+    let command = field(body, "command")?;
     // A whole command line in one word is a common mistake, and its arguments may be secret.
-    Some(shortened(command.get(0)?.as_str()?.split_whitespace().next()?, LONGEST))
+    Some(shortened(command.get(0)?.as_str()?.split_whitespace().next()?, MAX_TEXT_BYTES))
 }

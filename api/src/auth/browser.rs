@@ -1,7 +1,7 @@
 //! How a browser presents a login, and whether a request comes from one of our own pages.
 //!
-//! Browsers send cookies to every port of a host, so each login has a cookie of its own name, and a cookie counts only
-//! together with the proof.
+//! Browsers send cookies to every port of a host. Each login therefore has its own cookie name, and a cookie is
+//! accepted only together with the proof, a second secret that the page sends in a header.
 
 use basalt_auth::login::start::Cookie;
 use basalt_auth::login::{self, Presented, Second, ticket};
@@ -63,7 +63,8 @@ pub(super) fn presented(request: &Parts) -> Option<Result<Presented<'_>, Error>>
 
 /// Adds a cookie to a response. A `max_age` of 0 removes it from the browser.
 pub(crate) fn with_cookie(reply: Reply, cookie: &Cookie) -> Reply {
-    let (name, Cookie { secret, max_age, .. }) = (cookie_name(cookie.login), cookie);
+    let name = cookie_name(cookie.login);
+    let Cookie { secret, max_age, .. } = cookie;
     let value = format!("{name}={secret}; Path=/; Max-Age={max_age}; Secure; HttpOnly; SameSite=Strict");
     let mut response = reply?;
     response.headers_mut().append(SET_COOKIE, value.try_into().map_err(|_| Error::Internal("bad cookie".into()))?);
@@ -82,14 +83,14 @@ pub(crate) fn is_foreign(headers: &HeaderMap, view: &StateView) -> bool {
             Some(("https", authority)) => {
                 same_host(authority) || keys::cluster::CORE_WEB_URL.of(&view.config).is_some_and(|url| url == origin)
             }
-            // A tunnel passes the browser's `Host` on. Without a port, it would be another server's than ours on 443.
+            // An SSH tunnel preserves the browser's `Host`. Without a port, the origin is port 80 and not this server.
             Some(("http", authority)) => {
                 let loopback = |(host, _)| matches!(host, "localhost" | "127.0.0.1" | "[::1]");
                 authority.rsplit_once(':').is_some_and(loopback) && same_host(authority)
             }
             // No page has such an origin. pylxd sends the URL of the websocket.
             Some(("ws" | "wss", _)) => true,
-            // Browsers hide the origin of some requests of a page without referrers.
+            // Browsers send `Origin: null` for some requests of a page whose policy is `no-referrer`.
             Some(_) | None => origin == "null" && site == Some("same-origin"),
         }
     };
@@ -101,7 +102,8 @@ pub(crate) fn offers_subprotocol(headers: &HeaderMap) -> bool {
     items(headers, SEC_WEBSOCKET_PROTOCOL, b',').any(|item| item == SUBPROTOCOL)
 }
 
-/// Selects our subprotocol unless the handler has selected another: a browser closes a websocket that has none of its offers.
+/// Selects `SUBPROTOCOL` unless the handler has selected another: a browser closes the websocket if the server selects
+/// none of the offered subprotocols.
 pub(crate) fn select_subprotocol(response: &mut axum::response::Response) {
     if response.status() == StatusCode::SWITCHING_PROTOCOLS {
         response.headers_mut().entry(SEC_WEBSOCKET_PROTOCOL).or_insert(HeaderValue::from_static(SUBPROTOCOL));

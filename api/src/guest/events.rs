@@ -26,8 +26,8 @@ use crate::error::Error;
 use crate::reply;
 use crate::stream::socket::PING;
 
-/// Shortest time between two looks at the state. The cluster may change more often.
-const PAUSE: Duration = Duration::from_millis(200);
+/// Minimum interval between two comparisons of the state. The cluster may change more often.
+const MIN_POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// Largest message from a guest in bytes. None is expected.
 const MAX_MESSAGE: usize = 4 * 1024;
 
@@ -39,7 +39,7 @@ pub struct Seen {
 }
 
 impl Seen {
-    /// `None` if the guest may not ask for it.
+    /// Returns `None` if the guest API is disabled for the instance.
     pub fn of(view: &StateView, instance: &Instance) -> Option<Self> {
         let config = view.expanded_config(&instance.project, &instance.spec);
         let seen = || Seen { config: cloud_init::for_guest(&config), devices: devices(view, instance) };
@@ -73,12 +73,12 @@ fn event(kind: &str, metadata: Value) -> Value {
     json!({ "type": kind, "timestamp": clock::now_text(), "metadata": metadata })
 }
 
-/// Returns the devices with what was drawn for them, which the guest can find them by.
+/// Returns the expanded devices, including generated MAC addresses, by which the guest identifies its NICs.
 pub(super) fn devices(view: &StateView, instance: &Instance) -> Devices {
     let mut devices = view.expanded_devices(&instance.project, &instance.spec);
     for name in view.interfaces(&instance.project, &instance.spec) {
-        let drawn = instance.spec.config.get(&keys::hwaddr(&name));
-        if let (Some(device), Some(mac)) = (devices.get_mut(&name), drawn) {
+        let generated = instance.spec.config.get(&keys::hwaddr(&name));
+        if let (Some(device), Some(mac)) = (devices.get_mut(&name), generated) {
             device.entry(nic::HWADDR.name().to_owned()).or_insert_with(|| mac.clone());
         }
     }
@@ -106,7 +106,7 @@ pub(super) async fn listen(guest: &Guest<'_>, request: Request) -> Result<Respon
         view: guest.view.clone(),
         kinds,
         ready: VecDeque::new(),
-        _place: Arc::clone(guest.place),
+        _permit: Arc::clone(guest.permit),
     };
     if !request.headers().contains_key(UPGRADE) {
         let lines = stream::unfold(listener, |mut listener| async move {
@@ -126,16 +126,16 @@ pub(super) async fn listen(guest: &Guest<'_>, request: Request) -> Result<Respon
 struct Listener {
     api: Arc<Api>,
     id: InstanceId,
-    /// What it has heard of. The values would be a copy for each connection, and may be long.
+    /// The state that was last reported. A shared view avoids a copy of possibly long values for each connection.
     view: StateView,
     kinds: Vec<String>,
     ready: VecDeque<Value>,
-    /// Listening takes one of the guest's few connections.
-    _place: Arc<OwnedSemaphorePermit>,
+    /// Counts the listener against the guest's connection limit.
+    _permit: Arc<OwnedSemaphorePermit>,
 }
 
 impl Listener {
-    /// Waits for the next event. `None` when the guest can get no more. Cancel-safe.
+    /// Waits for the next event. Returns `None` at shutdown, or if the instance or its guest API is gone. Cancel-safe.
     async fn next(&mut self) -> Option<Value> {
         loop {
             if let Some(event) = self.ready.pop_front() {
@@ -146,7 +146,7 @@ impl Listener {
                 () = tasks.spawner.shutdown().cancelled() => return None,
                 _ = tasks.cluster.changed_since(self.view.version) => {}
             }
-            tokio::time::sleep(PAUSE).await;
+            tokio::time::sleep(MIN_POLL_INTERVAL).await;
             let id = self.id;
             let now = self.api.latest();
             let seen = |view: &StateView| Seen::of(view, view.instances.get(&id)?);

@@ -1,4 +1,5 @@
-//! The states of this member's instances, and the verdicts on them and on the backup targets, as metrics.
+//! Metrics for the run state of this member's instances, and for the protection verdicts of instances and backup
+//! targets.
 
 use std::fmt::Write;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -26,7 +27,7 @@ impl KnownCopies {
     }
 }
 
-/// Renders the verdicts on instances. Protection that nobody has asked for has no sample.
+/// Renders the protection verdicts of instances. A kind of protection that is not configured has no sample.
 pub(crate) fn of_instances(call: &Call, known: &KnownCopies, instances: &[&Instance]) -> String {
     let has_copies = instances.iter().any(|instance| call.view.standbys.contains_key(&instance.id));
     let copies = if has_copies { known.take_and_renew(call) } else { None };

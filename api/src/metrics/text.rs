@@ -58,7 +58,7 @@ impl Names {
         match self {
             Names::Lxd => format!("lxd_{name}"),
             Names::Incus => format!("incus_{name}"),
-            Names::Basalt => match OURS.iter().find(|(theirs, _)| *theirs == name) {
+            Names::Basalt => match BASALT_NAMES.iter().find(|(theirs, _)| *theirs == name) {
                 Some((_, ours)) => format!("basalt_{ours}"),
                 None => format!("basalt_instance_{}", name.to_ascii_lowercase()),
             },
@@ -68,7 +68,7 @@ impl Names {
 
 /// Names that need more than lower case and the prefix `basalt_instance_`: gauges ending in `_total`, and names that
 /// are not in snake case.
-const OURS: &[(&str, &str)] = &[
+const BASALT_NAMES: &[(&str, &str)] = &[
     ("cpu_effective_total", "instance_cpus"),
     ("memory_MemTotal_bytes", "instance_memory_limit_bytes"),
     ("memory_MemAvailable_bytes", "instance_memory_available_bytes"),

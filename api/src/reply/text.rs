@@ -1,5 +1,5 @@
-//! The text of a response, in chunks. One buffer that grows would leave its earlier sizes to the allocator, which keeps them
-//! for a while: three times the text of a long list.
+//! The text of a response, in chunks. A single growing buffer would free its smaller predecessors, which the allocator
+//! retains for a while: a long list would take three times the memory of its text.
 
 use std::collections::VecDeque;
 use std::convert::Infallible;
@@ -11,8 +11,8 @@ use axum::body::{Body, Bytes, HttpBody};
 use hyper::body::{Frame, SizeHint};
 
 /// Capacity of the first chunk, which is enough for most objects, and of each further one.
-const FIRST: usize = 2048;
-const FURTHER: usize = 64 << 10;
+const FIRST_CHUNK_BYTES: usize = 2048;
+const CHUNK_BYTES: usize = 64 << 10;
 
 #[derive(Debug)]
 pub(super) struct Text {
@@ -22,7 +22,7 @@ pub(super) struct Text {
 
 impl Text {
     pub(super) fn new() -> Self {
-        Text { full: VecDeque::new(), last: Vec::with_capacity(FIRST) }
+        Text { full: VecDeque::new(), last: Vec::with_capacity(FIRST_CHUNK_BYTES) }
     }
 
     pub(super) fn into_body(mut self) -> Body {
@@ -35,7 +35,7 @@ impl Text {
 
     #[cold]
     fn begin_chunk(&mut self, least: usize) {
-        let full = std::mem::replace(&mut self.last, Vec::with_capacity(least.max(FURTHER)));
+        let full = std::mem::replace(&mut self.last, Vec::with_capacity(least.max(CHUNK_BYTES)));
         self.full.push_back(full);
     }
 }
@@ -85,7 +85,13 @@ mod tests {
 
     #[tokio::test]
     async fn the_body_has_the_text_and_knows_its_length() {
-        for sizes in [&[][..], &[FIRST], &[FIRST + 1], &[1, FIRST, 2 * FURTHER, 7], &[1000; 200]] {
+        for sizes in [
+            &[][..],
+            &[FIRST_CHUNK_BYTES],
+            &[FIRST_CHUNK_BYTES + 1],
+            &[1, FIRST_CHUNK_BYTES, 2 * CHUNK_BYTES, 7],
+            &[1000; 200],
+        ] {
             let mut text = Text::new();
             let mut whole = Vec::new();
             for (size, byte) in sizes.iter().zip(0..=u8::MAX) {

@@ -1,5 +1,5 @@
-//! Groups, identities and permissions. Routes without a need show each caller only what it may manage or inspect, and
-//! what is its own.
+//! Groups, identities and permissions. Routes with `Need::Nothing` show each caller only the objects that it owns, or
+//! may manage or inspect.
 
 mod credential;
 mod login;
@@ -69,7 +69,7 @@ fn identities(method: Method) -> Vec<Route> {
         move |call: Call, name: String, body: wire::IdentityPut| identity::update(call, method, name, body, replace)
     };
     let delete = move |call: Call, name: String| identity::delete(call, method, name);
-    // Anybody may delete the tokens that they made.
+    // Any caller may delete the API tokens that it created.
     let (access, need) =
         if method == Method::Bearer { (Access::Projects, Need::Nothing) } else { (Access::Admin, Need::Tenancy) };
     vec![

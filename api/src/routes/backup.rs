@@ -1,4 +1,4 @@
-//! Backups of instances and storage volumes, and the files that are made of them.
+//! Backups of instances and storage volumes, and their export as files.
 
 pub(super) mod receive;
 pub(super) mod several;
@@ -25,7 +25,7 @@ pub(super) fn list(call: &HttpCall, owner: &Owner) -> Reply {
     }
 }
 
-/// Sends the file. This member owns the volume.
+/// Streams the backup file. This member must own the volume.
 pub(super) async fn export(call: HttpCall, owner: Owner, name: &str) -> Reply {
     let without_volumes = call.flag("without-volumes");
     let (proposed, file) = service::export(call.into(), owner, name, without_volumes).await?;

@@ -1,4 +1,5 @@
-//! Checks of all hosts and of the cluster: every member checks its own host, and the one that was asked compares them.
+//! Checks of all hosts and of the cluster. Each member checks its own host, and the member that received the request
+//! compares the results.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -56,7 +57,7 @@ async fn blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) 
     tokio::task::spawn_blocking(work).await.map_err(|error| Error::Internal(error.to_string()))
 }
 
-/// Asks the members for `path`. For another member, reports only on this host.
+/// Collects the results of `path` from all members. If the caller is another member, checks only this host.
 async fn collect(call: &HttpCall, path: &str) -> Result<Bundle, Error> {
     if call.who.from_member {
         return Ok(own(call, path).await);
@@ -119,7 +120,7 @@ async fn own(call: &HttpCall, path: &str) -> Bundle {
     Bundle { checkup, files: files.unwrap_or_default() }
 }
 
-/// Offline members are asked too: without a quorum, nobody updates their health.
+/// Requests `path` from a member, even an offline one: without a quorum, the recorded health is not updated.
 async fn ask(call: &HttpCall, member: &Member, path: &str) -> Result<Bundle, Error> {
     let late = |_| Error::Unavailable(format!("no response within {} s", PEER_DEADLINE.as_secs()));
     let asked = call.api.forwarder.get(&call.who, member.id, path);

@@ -137,7 +137,7 @@ async fn list(call: HttpCall) -> Reply {
         0 => reply::sync(names(&call, &instances, &filter)),
         1 => {
             let all = instances.iter().map(|i| call.redacted(&i.project, render::instance(&call.view, i)));
-            reply::list(all.filter(|i| filter.takes(i)))
+            reply::list(all.filter(|i| filter.matches(i)))
         }
         _ => {
             let fields = call.fields()?;
@@ -151,7 +151,7 @@ async fn list(call: HttpCall) -> Reply {
                 full
             };
             let all = instances.iter().map(|i| call.redacted(&i.project, full(i)));
-            let chosen = all.filter(|i| filter.takes(i)).map(|i| render::only(i, fields.as_deref()));
+            let chosen = all.filter(|i| filter.matches(i)).map(|i| render::only(i, fields.as_deref()));
             reply::list(chosen)
         }
     }
@@ -161,16 +161,16 @@ fn names(call: &HttpCall, instances: &[&Instance], filter: &Filter) -> Vec<Strin
     let root = call.path.split('/').nth(2).unwrap_or("instances");
     let url = |i: &Instance| format!("/1.0/{root}/{}{}", i.name, i.project.suffix());
     let object = |i: &Instance| call.redacted(&i.project, render::instance(&call.view, i));
-    let takes = |i: &Instance| filter.takes_all() || filter.takes(&object(i));
+    let takes = |i: &Instance| filter.matches_all() || filter.matches(&object(i));
     instances.iter().filter(|i| takes(i)).map(|i| url(i)).collect()
 }
 
-/// A member without samples may have failed, and is not shown as offline at once.
+/// Time limit for asking the owner for a sample. The owner may have failed without being marked offline yet.
 const SAMPLE_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(3);
 
 async fn get(call: HttpCall, name: String) -> Reply {
     let instance = call.instance(&name)?;
-    // The ETag is a hash of the secrets too, and would let a viewer test guesses.
+    // The ETag includes a hash of secret values, which would let a viewer test guesses.
     let reads_secrets = call.who.may(Need::Guest, &instance.project);
     let etag = if reads_secrets { volatile::tag(&instance) } else { instance.generation.to_string() };
     if call.recursion() == 0 {

@@ -1,4 +1,4 @@
-//! Moves of instances that are in progress, whoever has begun them.
+//! Instance moves in progress, whether a user or the cluster started them.
 
 use basalt_model::instance::{Instance, Move};
 use basalt_service::moves::{ROOT, delete, get, show};

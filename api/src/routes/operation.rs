@@ -70,12 +70,12 @@ async fn list(call: HttpCall) -> Reply {
         .into_iter()
         .filter(|(project, _)| match project {
             Some(project) => projects.contains(project),
-            None => call.who.full(),
+            None => call.who.has_full_access(),
         })
         .map(|(_, operation)| operation)
         .collect();
     if !call.who.from_member {
-        if call.who.full() {
+        if call.who.has_full_access() {
             all.extend(
                 call.view.tokens.values().filter(|t| !t.expired(clock::now())).map(|t| token_operation(&call, t, None)),
             );
@@ -139,7 +139,7 @@ fn find(call: &HttpCall, id: &str) -> Result<Found, Error> {
         return if seen || secret || bears_secret { Ok(Found::Here(handle)) } else { Err(missing()) };
     }
     if let Some(token) = call.view.tokens.get(&TokenId(id)).filter(|t| !t.expired(clock::now())) {
-        return if call.who.full() { Ok(Found::Token(token.clone())) } else { Err(missing()) };
+        return if call.who.has_full_access() { Ok(Found::Token(token.clone())) } else { Err(missing()) };
     }
     match owner(id).filter(|node| *node != call.me() && call.view.members.contains_key(node)) {
         Some(node) if !call.who.from_member => Ok(Found::At(node)),
@@ -178,8 +178,8 @@ async fn wait(call: HttpCall, id: String) -> Reply {
         Some(Err(_)) => return Err(Error::invalid("timeout", "must be a whole number of seconds")),
     };
     let ended = match u64::try_from(seconds) {
-        Err(_) => Some(handle.over().await),
-        Ok(seconds) => tokio::time::timeout(Duration::from_secs(seconds), handle.over()).await.ok(),
+        Err(_) => Some(handle.wait_until_done().await),
+        Ok(seconds) => tokio::time::timeout(Duration::from_secs(seconds), handle.wait_until_done()).await.ok(),
     };
     reply::sync(shown_operation(&call.who, ended.unwrap_or_else(|| handle.snapshot())))
 }
@@ -187,12 +187,13 @@ async fn wait(call: HttpCall, id: String) -> Reply {
 async fn delete(call: HttpCall, id: String) -> Reply {
     match find(&call, &id)? {
         Found::Here(handle) => {
-            let edits = handle.project().map_or(call.who.full(), |project| call.who.may(Need::Edit, project));
+            let edits =
+                handle.project().map_or(call.who.has_full_access(), |project| call.who.may(Need::Edit, project));
             if !edits && !started_by_caller(&call, &handle) {
                 return Err(call.who.lacks(Need::Edit, handle.project()));
             }
             handle.cancel()?;
-            call.happened("operation-cancelled", format!("/1.0/operations/{id}"), handle.project());
+            call.publish_event("operation-cancelled", format!("/1.0/operations/{id}"), handle.project());
             reply::empty()
         }
         Found::Token(token) => reply::done(revoke(&call, &token).await?),
@@ -222,7 +223,7 @@ async fn websocket(call: HttpCall, id: String) -> Reply {
     let upgrade = WebSocketUpgrade::from_request_parts(&mut parts, &())
         .await
         .map_err(|e| Error::invalid("websocket", e.body_text()))?
-        // noVNC may ask for this one, and browsers give up unless the server agrees.
+        // noVNC may request this subprotocol, and browsers close the socket unless the server selects it.
         .protocols(["binary"]);
     // Redeemed only now: a request that is not a WebSocket must not use up the secret.
     let waiting = handle.attach(secret).ok_or(Error::NotTrusted)?;

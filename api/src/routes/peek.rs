@@ -1,4 +1,4 @@
-//! Reads the index of a backup file in the body of a request, before it is decided what to do with the body.
+//! Reads the index of a backup file in the body of a request, without consuming the body.
 
 use std::io::Cursor;
 
@@ -10,16 +10,16 @@ use futures_util::{StreamExt, stream};
 use crate::call::HttpCall;
 use crate::error::Error;
 
-/// The index comes first in the file, and bzip2 yields nothing of a block before it has all 900 kB.
-const HEAD: usize = 1 << 20;
+/// Bytes to read ahead. The index comes first in the file, but bzip2 needs a whole block of 900 kB to produce output.
+const PEEK_BYTES: usize = 1 << 20;
 
-/// Leaves the request as it was. `None` if the body does not begin like a backup file.
+/// Returns the index, or `None` if the body is not a backup file. The complete body stays in the request.
 pub(super) async fn index(call: &HttpCall) -> Result<Option<Index>, Error> {
     let (parts, body) = call.request.take()?.into_parts();
     let mut body = body.into_data_stream().fuse();
     let mut head = Vec::new();
     let mut failed = None;
-    while head.len() < HEAD && failed.is_none() {
+    while head.len() < PEEK_BYTES && failed.is_none() {
         match body.next().await {
             Some(Ok(piece)) => head.extend_from_slice(&piece),
             Some(Err(error)) => failed = Some(Err(error)),

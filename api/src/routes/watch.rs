@@ -1,4 +1,4 @@
-//! `/1.0/instance-watch`: the table of instances, as a stream. `/1.0/instance-plan`: where a new one would go.
+//! `/1.0/instance-watch` streams the table of instances. `/1.0/instance-plan` previews the placement of a new instance.
 
 use std::time::Duration;
 
@@ -16,9 +16,9 @@ use crate::error::Error;
 use crate::reply::Reply;
 use crate::route::{Access, Need, Parameter, Route};
 
-/// Time in which a client must take a message.
+/// Time limit for sending one message to a client.
 const SEND_TIMEOUT: Duration = Duration::from_secs(30);
-/// Clients have nothing to send but control frames.
+/// Largest message from a client, in bytes. Clients send only control frames.
 const MAX_RECEIVED: usize = 1024;
 
 pub(crate) fn routes() -> Vec<Route> {

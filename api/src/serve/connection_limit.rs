@@ -1,11 +1,11 @@
-//! Connection limit of a listener, and the choice of the connection that makes way for a new one.
+//! Connection limit of a listener, and the eviction of idle connections in favour of new ones.
 //!
 //! ```text
 //!  accept --> enter --> idle --request--> busy --answer sent--> idle ... --> gone
-//!                        '--- the longest idle connection makes way when all places are taken
+//!                        '--- the longest idle connection is evicted when all slots are taken
 //! ```
 //! Clients that hold connections open without using them cannot keep others out: a new connection is refused only when
-//! every place is busy. The number of places bounds memory.
+//! every slot is busy. The number of slots bounds memory.
 
 use std::collections::BTreeMap;
 use std::pin::Pin;
@@ -18,13 +18,13 @@ use hyper::body::{Frame, SizeHint};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio_util::sync::CancellationToken;
 
-/// Time that a connection may take to end when it makes way.
-const MAKES_WAY: Duration = Duration::from_secs(1);
+/// Time that an evicted connection may take to release its slot.
+const EVICTION_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Connections of one listener.
+/// The connection slots of one listener.
 #[derive(Debug)]
-pub(super) struct Crowd {
-    places: usize,
+pub(super) struct ConnectionSlots {
+    capacity: usize,
     free: Arc<Semaphore>,
     state: Mutex<State>,
 }
@@ -36,16 +36,16 @@ struct State {
     next: u64,
 }
 
-/// Place of a connection. It is free again when this value and all guards of running requests are dropped.
+/// Slot of a connection. It is free again when this value and all guards of running requests are dropped.
 #[derive(Debug, Clone)]
-pub(super) struct Place {
+pub(super) struct Slot {
     inner: Arc<Inner>,
 }
 
 #[derive(Debug)]
 struct Inner {
-    crowd: Arc<Crowd>,
-    makes_way: CancellationToken,
+    slots: Arc<ConnectionSlots>,
+    evicted: CancellationToken,
     activity: Mutex<Activity>,
     _permit: OwnedSemaphorePermit,
 }
@@ -61,30 +61,30 @@ fn lock<T>(mutex: &Mutex<T>) -> std::sync::MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-impl Crowd {
-    pub(super) fn new(places: usize) -> Arc<Self> {
-        Arc::new(Crowd { places, free: Arc::new(Semaphore::new(places)), state: Mutex::default() })
+impl ConnectionSlots {
+    pub(super) fn new(capacity: usize) -> Arc<Self> {
+        Arc::new(ConnectionSlots { capacity, free: Arc::new(Semaphore::new(capacity)), state: Mutex::default() })
     }
 
-    /// Returns the number of places.
-    pub(super) fn places(&self) -> usize {
-        self.places
+    /// Returns the number of slots.
+    pub(super) fn capacity(&self) -> usize {
+        self.capacity
     }
 
-    /// Takes a place for a new connection; `None` if running requests occupy all. Only the accept loop calls this.
-    pub(super) async fn enter(self: &Arc<Self>) -> Option<Place> {
+    /// Takes a slot for a new connection; `None` if running requests occupy all. Only the accept loop calls this.
+    pub(super) async fn enter(self: &Arc<Self>) -> Option<Slot> {
         let permit = match self.free.clone().try_acquire_owned() {
             Ok(permit) => permit,
             Err(_) => {
                 let (_, longest) = lock(&self.state).idle.pop_first()?;
                 longest.cancel();
-                tokio::time::timeout(MAKES_WAY, self.free.clone().acquire_owned()).await.ok()?.ok()?
+                tokio::time::timeout(EVICTION_TIMEOUT, self.free.clone().acquire_owned()).await.ok()?.ok()?
             }
         };
-        let makes_way = CancellationToken::new();
-        let number = self.queue(&makes_way);
+        let evicted = CancellationToken::new();
+        let number = self.queue(&evicted);
         let activity = Mutex::new(Activity { number: Some(number), requests: 0 });
-        Some(Place { inner: Arc::new(Inner { crowd: self.clone(), makes_way, activity, _permit: permit }) })
+        Some(Slot { inner: Arc::new(Inner { slots: self.clone(), evicted, activity, _permit: permit }) })
     }
 
     fn queue(&self, token: &CancellationToken) -> u64 {
@@ -96,10 +96,10 @@ impl Crowd {
     }
 }
 
-impl Place {
-    /// Waits until the connection must make way.
-    pub(super) async fn makes_way(&self) {
-        self.inner.makes_way.cancelled().await;
+impl Slot {
+    /// Waits until the connection is evicted.
+    pub(super) async fn evicted(&self) {
+        self.inner.evicted.cancelled().await;
     }
 
     /// Marks the connection as busy until the guard is dropped.
@@ -107,7 +107,7 @@ impl Place {
         let mut activity = lock(&self.inner.activity);
         activity.requests += 1;
         if let Some(number) = activity.number.take() {
-            lock(&self.inner.crowd.state).idle.remove(&number);
+            lock(&self.inner.slots.state).idle.remove(&number);
         }
         Busy { inner: self.inner.clone() }
     }
@@ -116,7 +116,7 @@ impl Place {
 impl Drop for Inner {
     fn drop(&mut self) {
         if let Some(number) = lock(&self.activity).number {
-            lock(&self.crowd.state).idle.remove(&number);
+            lock(&self.slots.state).idle.remove(&number);
         }
     }
 }
@@ -132,7 +132,7 @@ impl Drop for Busy {
         let mut activity = lock(&self.inner.activity);
         activity.requests -= 1;
         if activity.requests == 0 {
-            activity.number = Some(self.inner.crowd.queue(&self.inner.makes_way));
+            activity.number = Some(self.inner.slots.queue(&self.inner.evicted));
         }
     }
 }
@@ -172,33 +172,33 @@ mod tests {
 
     #[tokio::test]
     async fn the_longest_idle_makes_way() {
-        let crowd = Crowd::new(2);
-        let first = crowd.enter().await.unwrap();
-        let second = crowd.enter().await.unwrap();
+        let slots = ConnectionSlots::new(2);
+        let first = slots.enter().await.unwrap();
+        let second = slots.enter().await.unwrap();
         // The first was used after the second arrived, so the second has been idle longer.
         drop(first.busy());
         let leaving = async {
-            tokio::time::timeout(Duration::from_secs(5), second.makes_way()).await.unwrap();
-            assert!(!first.inner.makes_way.is_cancelled());
+            tokio::time::timeout(Duration::from_secs(5), second.evicted()).await.unwrap();
+            assert!(!first.inner.evicted.is_cancelled());
             drop(second);
         };
-        let (newcomer, ()) = tokio::join!(crowd.enter(), leaving);
+        let (newcomer, ()) = tokio::join!(slots.enter(), leaving);
         assert!(newcomer.is_some());
     }
 
     #[tokio::test]
     async fn the_busy_do_not() {
-        let crowd = Crowd::new(1);
-        let place = crowd.enter().await.unwrap();
-        let one = place.busy();
-        let two = place.busy();
+        let slots = ConnectionSlots::new(1);
+        let slot = slots.enter().await.unwrap();
+        let one = slot.busy();
+        let two = slot.busy();
         drop(one);
-        assert!(crowd.enter().await.is_none(), "one of its requests runs still");
+        assert!(slots.enter().await.is_none(), "one of its requests runs still");
         let body = two.with(Body::from("x"));
-        drop(place);
-        assert!(crowd.enter().await.is_none(), "its answer is being sent");
+        drop(slot);
+        assert!(slots.enter().await.is_none(), "its answer is being sent");
         drop(body);
-        assert!(crowd.enter().await.is_some());
-        assert!(lock(&crowd.state).idle.is_empty(), "what is gone is not idle");
+        assert!(slots.enter().await.is_some());
+        assert!(lock(&slots.state).idle.is_empty(), "what is gone is not idle");
     }
 }

@@ -9,7 +9,7 @@ use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt, ReadBuf};
 
 /// Stream shared by hyper and the listener, which uses it after hyper has released it.
 #[derive(Debug)]
-pub(super) struct Tap<S> {
+pub(super) struct SharedStream<S> {
     inner: Arc<Mutex<Inner<S>>>,
 }
 
@@ -20,15 +20,15 @@ struct Inner<S> {
     begun: bool,
 }
 
-impl<S> Clone for Tap<S> {
+impl<S> Clone for SharedStream<S> {
     fn clone(&self) -> Self {
-        Tap { inner: self.inner.clone() }
+        SharedStream { inner: self.inner.clone() }
     }
 }
 
-impl<S: AsyncRead + AsyncWrite + Unpin> Tap<S> {
+impl<S: AsyncRead + AsyncWrite + Unpin> SharedStream<S> {
     pub(super) fn new(stream: S) -> Self {
-        Tap { inner: Arc::new(Mutex::new(Inner { stream, begun: false })) }
+        SharedStream { inner: Arc::new(Mutex::new(Inner { stream, begun: false })) }
     }
 
     /// Whether a request has begun and was not answered.
@@ -37,7 +37,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Tap<S> {
     }
 
     /// Sends a final response and closes the stream. Errors no longer matter and are ignored.
-    pub(super) async fn say(mut self, text: &[u8]) {
+    pub(super) async fn send_and_close(mut self, text: &[u8]) {
         if self.write_all(text).await.is_ok() {
             let _ = self.shutdown().await;
         }
@@ -49,7 +49,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Tap<S> {
     }
 }
 
-impl<S: AsyncRead + AsyncWrite + Unpin> AsyncRead for Tap<S> {
+impl<S: AsyncRead + AsyncWrite + Unpin> AsyncRead for SharedStream<S> {
     fn poll_read(self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &mut ReadBuf<'_>) -> Poll<std::io::Result<()>> {
         self.with(|inner| {
             let before = buf.filled().len();
@@ -60,7 +60,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> AsyncRead for Tap<S> {
     }
 }
 
-impl<S: AsyncRead + AsyncWrite + Unpin> AsyncWrite for Tap<S> {
+impl<S: AsyncRead + AsyncWrite + Unpin> AsyncWrite for SharedStream<S> {
     fn poll_write(self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &[u8]) -> Poll<std::io::Result<usize>> {
         self.with(|inner| {
             inner.begun = false;

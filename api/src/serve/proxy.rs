@@ -9,17 +9,17 @@ use tokio::net::TcpStream;
 
 const SIGNATURE: [u8; 12] = *b"\r\n\r\n\0\r\nQUIT\n";
 /// Longest header of version 1, with its line break.
-const LONGEST: usize = 107;
+const MAX_TEXT_HEADER: usize = 107;
 
-/// Reads the header, if the connection begins with one. Returns the client's address; `None` if the load balancer does
-/// not report it, or the connection is its own.
+/// Reads the header, if the connection begins with one. Returns the client's address; `None` if the header has none, as
+/// for the load balancer's own health checks.
 pub(super) async fn client(stream: &mut TcpStream) -> io::Result<Option<SocketAddr>> {
     let mut first = [0];
     stream.peek(&mut first).await?;
     match first {
         [b'P'] => text(stream).await,
         [b'\r'] => binary(stream).await,
-        // The client's handshake.
+        // No header: this is already the client's TLS handshake.
         _ => Ok(None),
     }
 }
@@ -27,21 +27,21 @@ pub(super) async fn client(stream: &mut TcpStream) -> io::Result<Option<SocketAd
 /// Reads a header of version 1, such as `PROXY TCP4 192.0.2.7 192.0.2.1 4000 443`.
 async fn text(stream: &mut (impl AsyncRead + Unpin)) -> io::Result<Option<SocketAddr>> {
     let mut line = Vec::new();
-    // One by one: the bytes after the line are the client's.
+    // Read byte by byte, because the data after the line belongs to the TLS stream.
     while !line.ends_with(b"\r\n") {
-        if line.len() == LONGEST {
-            return Err(bad());
+        if line.len() == MAX_TEXT_HEADER {
+            return Err(invalid_header());
         }
         line.push(stream.read_u8().await?);
     }
-    let line = String::from_utf8(line).map_err(|_| bad())?;
+    let line = String::from_utf8(line).map_err(|_| invalid_header())?;
     match *line.trim_end().split(' ').collect::<Vec<_>>() {
         ["PROXY", "TCP4" | "TCP6", client, _, port, _] => {
             let address = client.parse::<IpAddr>().ok().zip(port.parse::<u16>().ok());
-            Ok(Some(address.ok_or_else(bad)?.into()))
+            Ok(Some(address.ok_or_else(invalid_header)?.into()))
         }
         ["PROXY", "UNKNOWN", ..] => Ok(None),
-        _ => Err(bad()),
+        _ => Err(invalid_header()),
     }
 }
 
@@ -50,12 +50,12 @@ async fn binary(stream: &mut (impl AsyncRead + Unpin)) -> io::Result<Option<Sock
     stream.read_exact(&mut head).await?;
     let [.., command, family, high, low] = head;
     if !head.starts_with(&SIGNATURE) || command >> 4 != 2 {
-        return Err(bad());
+        return Err(invalid_header());
     }
     let mut rest = vec![0; u16::from_be_bytes([high, low]).into()];
     stream.read_exact(&mut rest).await?;
     match (command & 0xF, family, &*rest) {
-        // A connection of its own, as for a health check.
+        // The LOCAL command: the load balancer's own connection, such as a health check.
         (0, _, _) => Ok(None),
         (1, 0x11, [a, b, c, d, _, _, _, _, high, low, ..]) => {
             Ok(Some((Ipv4Addr::new(*a, *b, *c, *d), u16::from_be_bytes([*high, *low])).into()))
@@ -63,15 +63,15 @@ async fn binary(stream: &mut (impl AsyncRead + Unpin)) -> io::Result<Option<Sock
         (1, 0x21, rest) => {
             let address = rest.first_chunk::<16>().map(|bytes| Ipv6Addr::from(*bytes));
             let port = rest.get(32..34).map(|port| u16::from_be_bytes([port[0], port[1]]));
-            Ok(Some(address.zip(port).ok_or_else(bad)?.into()))
+            Ok(Some(address.zip(port).ok_or_else(invalid_header)?.into()))
         }
-        // Another protocol.
+        // Neither TCP over IPv4 nor TCP over IPv6.
         (1, _, _) => Ok(None),
-        _ => Err(bad()),
+        _ => Err(invalid_header()),
     }
 }
 
-fn bad() -> io::Error {
+fn invalid_header() -> io::Error {
     io::Error::new(io::ErrorKind::InvalidData, "the PROXY header is damaged")
 }
 

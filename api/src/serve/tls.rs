@@ -1,5 +1,6 @@
-//! TLS of the public listener, and of the one for browsers. Clients of the former may present any certificate, even a self-signed one. The handshake proves that
-//! they hold its key; [`crate::auth`] decides by its fingerprint whether to trust it.
+//! TLS configuration of the public listener and of the listener for browsers. Clients of the public listener may
+//! present any certificate, even a self-signed one. The handshake proves that they hold its key; [`crate::auth`]
+//! decides by its fingerprint whether to trust it.
 
 use std::sync::Arc;
 
@@ -119,7 +120,7 @@ pub fn web(certificate_pem: &str, key_pem: &str, challenge: Option<(&str, &str)>
     let served = Arc::new(CertifiedKey::from_der(chain, key, &provider).map_err(Error::Config)?);
     let challenge = challenge.map(|(certificate, key)| {
         let (chain, key) = parse(certificate, key)?;
-        // Without the comparison of key and certificate, which refuses the critical extension of ACME.
+        // Not `from_der`: its check that the key matches the certificate rejects ACME's critical extension.
         Ok(Arc::new(CertifiedKey::new(chain, provider.key_provider.load_private_key(key).map_err(Error::Config)?)))
     });
     let challenge = challenge.transpose()?;

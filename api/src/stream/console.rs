@@ -12,7 +12,7 @@ use serde_json::{Map, Value};
 use tokio::sync::oneshot;
 use tokio_util::sync::CancellationToken;
 
-use super::exec::{self, ATTACH_DEADLINE, Controlled};
+use super::exec::{self, ATTACH_DEADLINE, ControlCommands};
 use super::fd::Fd;
 use super::socket;
 use crate::error::Error;
@@ -27,10 +27,7 @@ pub(crate) enum Kind {
 }
 
 impl Kind {
-    /// Returns the kind with this name in requests, where the text console may have none.
-    ///
-    /// # Errors
-    /// There is no such kind.
+    /// Parses the console type of a request. An empty name means the text console.
     pub(crate) fn named(name: &str) -> Result<Self, Error> {
         match name {
             "" | "console" => Ok(Kind::Text),
@@ -70,7 +67,7 @@ impl Consoles {
     }
 }
 
-/// Session with a text console to run.
+/// Parameters of a session with the text console.
 pub(crate) struct Session {
     pub(crate) id: InstanceId,
     pub(crate) size: (u16, u16),
@@ -102,11 +99,11 @@ async fn attached(guests: &dyn Guests, session: Session) -> Result<(), Error> {
     let gone = CancellationToken::new();
     // Stock clients detach by closing the control socket, and leave the other one to the server.
     let control = exec::control(session.control, gone.clone());
-    let through = CancellationToken::new();
-    let output = socket::pump_out(terminal.clone(), sink, CancellationToken::new(), &through, None);
+    let output_complete = CancellationToken::new();
+    let output = socket::pump_out(terminal.clone(), sink, CancellationToken::new(), &output_complete, None);
     let input = socket::pump_in(stream, terminal);
     tokio::pin!(output, input);
-    let mut control = Controlled::new(control);
+    let mut control = ControlCommands::new(control);
     loop {
         tokio::select! {
             () = session.taken.cancelled() => break,
@@ -118,7 +115,7 @@ async fn attached(guests: &dyn Guests, session: Session) -> Result<(), Error> {
                 break;
             }
             () = gone.cancelled() => break,
-            command = control.next() => exec::obey(process.as_ref(), command),
+            command = control.next() => exec::apply_command(process.as_ref(), command),
         }
     }
     Ok(())

@@ -1,4 +1,4 @@
-//! Runs programs in guests (§2.7 of the contract).
+//! Runs programs in guests, with their standard streams on websockets.
 //!
 //! ```text
 //!  all data sockets attached (deadline) -> start -> pumps -> exit -> drain -> barriers, close -> operation ends
@@ -32,7 +32,7 @@ use crate::error::Error;
 /// Time that sockets may take to attach. Stock servers allow 5 s, which users on slow links exceed.
 pub(crate) const ATTACH_DEADLINE: Duration = Duration::from_secs(30);
 /// Exit code when the client has disconnected.
-const VANISHED: i32 = 129;
+const DISCONNECTED_EXIT_CODE: i32 = 129;
 /// Time that a killed program may take to exit.
 const KILL_DEADLINE: Duration = Duration::from_secs(10);
 /// Limits the delay for a client without a control socket that does not close its output sockets.
@@ -49,35 +49,35 @@ pub(crate) struct Sockets {
 
 /// Command from a control socket.
 #[derive(Debug, Clone, Copy)]
-pub(crate) enum Order {
+pub(crate) enum ControlCommand {
     Resize(u16, u16),
     Signal(i32),
 }
 
 /// Commands from a control socket. After the channel ends, waiting for the next one never returns.
-pub(crate) struct Controlled(mpsc::Receiver<Order>);
+pub(crate) struct ControlCommands(mpsc::Receiver<ControlCommand>);
 
-impl Controlled {
-    pub(crate) fn new(orders: mpsc::Receiver<Order>) -> Self {
-        Controlled(orders)
+impl ControlCommands {
+    pub(crate) fn new(commands: mpsc::Receiver<ControlCommand>) -> Self {
+        ControlCommands(commands)
     }
 
-    pub(crate) async fn next(&mut self) -> Order {
+    pub(crate) async fn next(&mut self) -> ControlCommand {
         match self.0.recv().await {
-            Some(order) => order,
+            Some(command) => command,
             None => std::future::pending().await,
         }
     }
 }
 
 /// Executes a command from a control socket. Failures are only logged.
-pub(crate) fn obey(process: &dyn GuestProcess, order: Order) {
-    let done = match order {
-        Order::Resize(columns, rows) => process.resize(columns, rows),
-        Order::Signal(signal) => process.signal(signal),
+pub(crate) fn apply_command(process: &dyn GuestProcess, command: ControlCommand) {
+    let done = match command {
+        ControlCommand::Resize(columns, rows) => process.resize(columns, rows),
+        ControlCommand::Signal(signal) => process.signal(signal),
     };
     if let Err(error) = done {
-        tracing::debug!(%error, ?order, "cannot execute a control command");
+        tracing::debug!(%error, order = ?command, "cannot execute a control command");
     }
 }
 
@@ -121,15 +121,15 @@ pub(crate) async fn run(
     let gone = withdrawn.child_token();
     let has_control = CancellationToken::new();
     let attached = has_control.clone();
-    let orders = control(sockets.control.inspect_ok(move |_| attached.cancel()), gone.clone());
+    let commands = control(sockets.control.inspect_ok(move |_| attached.cancel()), gone.clone());
     let exited = CancellationToken::new();
     let outputs = Vec::new();
     let closes = Vec::new();
     let mut streams = Streams { spawner, withdrawn, gone: gone.clone(), exited: exited.clone(), outputs, closes };
     streams.start(io, data)?;
-    let code = supervise(process, orders, &gone).await;
+    let code = supervise(process, commands, &gone).await;
     exited.cancel();
-    // Output first, then the barriers and closes, then the end of the operation: clients wait for all three.
+    // Clients wait for the output, then for the barriers (empty text frames) and closes, then for the operation to end.
     streams.finished(&has_control).await;
     code
 }
@@ -137,21 +137,21 @@ pub(crate) async fn run(
 /// Waits for the program and passes on commands; kills the program when the client has disconnected.
 async fn supervise(
     mut process: Box<dyn GuestProcess>,
-    orders: mpsc::Receiver<Order>,
+    commands: mpsc::Receiver<ControlCommand>,
     gone: &CancellationToken,
 ) -> Result<i32, Error> {
-    let mut orders = Controlled::new(orders);
+    let mut commands = ControlCommands::new(commands);
     loop {
         // `wait` is cancel-safe by contract, so dropping it to execute a command loses nothing.
         tokio::select! {
             code = process.wait() => return Ok(code?),
-            order = orders.next() => obey(process.as_ref(), order),
+            command = commands.next() => apply_command(process.as_ref(), command),
             () = gone.cancelled() => break,
         }
     }
     let _ = process.signal(nix::libc::SIGKILL);
     let _ = tokio::time::timeout(KILL_DEADLINE, process.wait()).await;
-    Ok(VANISHED)
+    Ok(DISCONNECTED_EXIT_CODE)
 }
 
 /// Tasks that copy a program's streams.
@@ -204,8 +204,8 @@ impl Streams {
         let gone_in = self.gone.clone();
         let gone_out = self.gone.clone();
         let exited = self.exited.clone();
-        let through = CancellationToken::new();
-        let known = through.clone();
+        let output_complete = CancellationToken::new();
+        let known = output_complete.clone();
         let input = terminal.clone();
         self.spawn("exec terminal in", async move {
             let mut from = stream;
@@ -216,7 +216,7 @@ impl Streams {
             socket::linger(from).await;
         });
         self.spawn("exec terminal out", async move {
-            if socket::pump_out(terminal, sink, exited, &through, None).await == Ended::Lost {
+            if socket::pump_out(terminal, sink, exited, &output_complete, None).await == Ended::Lost {
                 gone_out.cancel();
             }
             let _ = done.send(());
@@ -257,9 +257,9 @@ impl Streams {
         let (done, finished) = oneshot::channel();
         let gone = self.gone.clone();
         let exited = self.exited.clone();
-        let through = CancellationToken::new();
+        let output_complete = CancellationToken::new();
         let lost = gone.clone();
-        let known = through.clone();
+        let known = output_complete.clone();
         // pylxd discards the output that it has not read when the operation ends.
         let ack = CancellationToken::new();
         let reader = socket::read_ack(stream, ack.clone());
@@ -273,7 +273,7 @@ impl Streams {
             }
         });
         self.spawn("exec output", async move {
-            if socket::pump_out(from, sink, exited, &through, Some(&ack)).await == Ended::Lost {
+            if socket::pump_out(from, sink, exited, &output_complete, Some(&ack)).await == Ended::Lost {
                 gone.cancel();
             }
             let _ = done.send(());
@@ -310,34 +310,34 @@ async fn forward_terminal(from: &mut socket::Stream, to: &Fd) -> Ended {
 pub(crate) fn control(
     socket: impl Future<Output = Result<WebSocket, oneshot::error::RecvError>> + Send + 'static,
     gone: CancellationToken,
-) -> mpsc::Receiver<Order> {
-    let (orders, receiver) = mpsc::channel(16);
+) -> mpsc::Receiver<ControlCommand> {
+    let (commands, receiver) = mpsc::channel(16);
     let reading = async move {
         let Ok(socket) = socket.await else { return };
         let (mut sink, mut stream) = socket::split(socket);
         let mut ping = tokio::time::interval_at(tokio::time::Instant::now() + socket::PING, socket::PING);
         loop {
             tokio::select! {
-                () = orders.closed() => break,
+                () = commands.closed() => break,
                 _ = ping.tick() => if sink.send(Message::Ping(bytes::Bytes::new())).await.is_err() { break },
                 message = stream.next() => match message {
                     Some(Ok(Message::Text(text))) => {
-                        if let Some(order) = read_order(&text)
-                            && orders.send(order).await.is_err()
+                        if let Some(command) = parse_command(&text)
+                            && commands.send(command).await.is_err()
                         {
                             break;
                         }
                     }
                     Some(Ok(Message::Binary(bytes))) => {
-                        if let Some(order) = std::str::from_utf8(&bytes).ok().and_then(read_order)
-                            && orders.send(order).await.is_err()
+                        if let Some(command) = std::str::from_utf8(&bytes).ok().and_then(parse_command)
+                            && commands.send(command).await.is_err()
                         {
                             break;
                         }
                     }
                     Some(Ok(Message::Ping(_) | Message::Pong(_))) => {}
                     Some(Ok(Message::Close(_)) | Err(_)) | None => {
-                        if !orders.is_closed() {
+                        if !commands.is_closed() {
                             gone.cancel();
                         }
                         break;
@@ -351,15 +351,15 @@ pub(crate) fn control(
     receiver
 }
 
-fn read_order(text: &str) -> Option<Order> {
+fn parse_command(text: &str) -> Option<ControlCommand> {
     // Lenient parsing: Go clients send `null` for the arguments of a signal.
     let control: Control = parse_json(text.as_bytes()).ok()?;
     match control.command.as_str() {
         "window-resize" => {
             let size = |name: &str| control.args.get(name)?.parse().ok();
-            Some(Order::Resize(size("width")?, size("height")?))
+            Some(ControlCommand::Resize(size("width")?, size("height")?))
         }
-        "signal" => control.signal.map(Order::Signal),
+        "signal" => control.signal.map(ControlCommand::Signal),
         _ => None,
     }
 }
@@ -376,11 +376,11 @@ mod tests {
     #[test]
     fn reads_orders() {
         let resize = r#"{"command":"window-resize","args":{"width":"120","height":"40"}}"#;
-        assert!(matches!(read_order(resize), Some(Order::Resize(120, 40))));
-        assert!(matches!(read_order(r#"{"command":"signal","signal":15}"#), Some(Order::Signal(15))));
+        assert!(matches!(parse_command(resize), Some(ControlCommand::Resize(120, 40))));
+        assert!(matches!(parse_command(r#"{"command":"signal","signal":15}"#), Some(ControlCommand::Signal(15))));
         let stock = r#"{"command":"signal","args":null,"signal":15}"#;
-        assert!(matches!(read_order(stock), Some(Order::Signal(15))));
-        assert!(read_order(r#"{"command":"dance"}"#).is_none());
-        assert!(read_order("x").is_none());
+        assert!(matches!(parse_command(stock), Some(ControlCommand::Signal(15))));
+        assert!(parse_command(r#"{"command":"dance"}"#).is_none());
+        assert!(parse_command("x").is_none());
     }
 }

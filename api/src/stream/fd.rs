@@ -34,14 +34,14 @@ impl Fd {
     /// Reads available data; returns 0 at the end. A terminal whose other side is closed has ended. Cancel-safe.
     pub(crate) async fn read(&self, buffer: &mut [u8]) -> io::Result<usize> {
         let read = self.0.async_io(Interest::READABLE, |fd| Ok(nix::unistd::read(fd.as_fd(), buffer)?)).await;
-        or_end(read)
+        eio_as_eof(read)
     }
 
-    /// Reads what the kernel has now, also if the runtime has not heard of it yet; 0 if there is nothing.
+    /// Reads the data that is available now, without waiting for a readiness event. Returns 0 if there is none.
     pub(crate) fn read_now(&self, buffer: &mut [u8]) -> io::Result<usize> {
         match nix::unistd::read(self.0.as_fd(), buffer) {
             Err(Errno::EAGAIN) => Ok(0),
-            read => or_end(read.map_err(io::Error::from)),
+            read => eio_as_eof(read.map_err(io::Error::from)),
         }
     }
 
@@ -56,7 +56,7 @@ impl Fd {
 }
 
 /// A terminal indicates EOF with `EIO`. After any other error, output is missing.
-fn or_end(read: io::Result<usize>) -> io::Result<usize> {
+fn eio_as_eof(read: io::Result<usize>) -> io::Result<usize> {
     match read {
         Err(error) if error.raw_os_error() == Some(nix::libc::EIO) => Ok(0),
         other => other,
@@ -77,6 +77,6 @@ mod tests {
         writer.write_all(b"last").await.unwrap();
         assert_eq!(reader.read_now(&mut buffer).unwrap(), 4);
         assert_eq!(writer.read_now(&mut buffer).unwrap_err().raw_os_error(), Some(nix::libc::EBADF));
-        assert_eq!(or_end(Err(Errno::EIO.into())).unwrap(), 0);
+        assert_eq!(eio_as_eof(Err(Errno::EIO.into())).unwrap(), 0);
     }
 }

@@ -1,4 +1,4 @@
-//! Guest files over HTTP (§2.9 of the contract): attributes in headers, content in bodies, and the upgrade to SFTP.
+//! Guest files over HTTP: attributes in headers, content in bodies, and the upgrade to SFTP.
 //!
 //! Responses contain every header in both families, `X-LXD-*` and `X-Incus-*`; requests may use either. Bodies are
 //! streamed: only one piece of a file is in memory. An interrupted upload changes nothing.
@@ -210,7 +210,8 @@ pub(crate) async fn delete(files: Arc<dyn Files>, tree: Tree, path: &str) -> Rep
 /// The request does not ask for this upgrade, or the guest's files are not available now.
 pub(crate) async fn sftp(spawner: &Spawner, files: Arc<dyn Files>, tree: Tree, mut request: Request) -> Reply {
     let asked = request.headers().get(UPGRADE).is_some_and(|value| value.as_bytes().eq_ignore_ascii_case(b"sftp"));
-    let Some(upgrade) = request.extensions_mut().remove::<OnUpgrade>().filter(|_| asked) else {
+    let upgrade = if asked { request.extensions_mut().remove::<OnUpgrade>() } else { None };
+    let Some(upgrade) = upgrade else {
         return Err(Error::Refused("Missing or invalid upgrade header".into()));
     };
     // Report errors over HTTP now, rather than on every request of the session.
@@ -270,7 +271,7 @@ async fn make_dir(files: &dyn Files, tree: Tree, path: &Path, set: SetAttributes
     if set == SetAttributes::default() { Ok(()) } else { files.set_attributes(tree, path, set).await }
 }
 
-/// Creates a link, in place of another one if need be; anything else in its place stays.
+/// Creates a symbolic link. Replaces an existing link, but no other kind of file.
 async fn make_link(files: &dyn Files, tree: Tree, target: &Path, path: &Path) -> Result<(), FileError> {
     match files.symlink(tree, target, path).await {
         Err(FileError::Exists) if files.stat(tree, path, false).await?.kind == FileKind::Symlink => {}
@@ -338,7 +339,7 @@ fn time_text(at: i64) -> String {
     format!("{:04}-{month:02}-{:02} {hour:02}:{minute:02}:{second:02} +0000 UTC", date.year(), date.day())
 }
 
-/// Like [`refusal`], for what the link at `path` leads to.
+/// Like [`refusal`], for an error about the target of the symbolic link at `path`.
 fn link_refusal(path: &Path, error: FileError) -> Error {
     match error {
         FileError::NotFound => Error::NotFound(format!("Target of the symbolic link {:?}", path.display().to_string())),

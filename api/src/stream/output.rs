@@ -10,9 +10,9 @@ use tokio_util::sync::CancellationToken;
 use super::fd::Fd;
 
 /// Time after the program's exit in which output may still arrive, as from a child that ends with it.
-const LAST: Duration = Duration::from_millis(250);
-/// Bytes that are read after the program's exit at most: more than any stream holds. The rest is that of jobs.
-const HELD: usize = 1 << 20;
+const EXIT_GRACE_PERIOD: Duration = Duration::from_millis(250);
+/// Maximum bytes read after the program's exit. No pipe buffer holds more, so further output is from background jobs.
+const MAX_BYTES_AFTER_EXIT: usize = 1 << 20;
 
 /// Stream that a program writes to.
 pub(crate) struct Output {
@@ -25,7 +25,7 @@ pub(crate) struct Output {
 
 impl Output {
     pub(crate) fn new(from: Arc<Fd>, exited: CancellationToken) -> Self {
-        Output { from, exited, end: None, left: HELD }
+        Output { from, exited, end: None, left: MAX_BYTES_AFTER_EXIT }
     }
 
     /// Reads available output; returns 0 at the end. Cancel-safe.
@@ -36,9 +36,9 @@ impl Output {
         }
         let over = async {
             exited.cancelled().await;
-            sleep_until(*end.get_or_insert_with(|| Instant::now() + LAST)).await;
+            sleep_until(*end.get_or_insert_with(|| Instant::now() + EXIT_GRACE_PERIOD)).await;
         };
-        // What is there is read first, however late: the client may be slow.
+        // Buffered output is read even after the deadline, because a slow client may have delayed the reads.
         let count = tokio::select! {
             biased;
             read = from.read(buffer) => read?,

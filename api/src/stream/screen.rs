@@ -1,5 +1,5 @@
-//! Sessions with the screen of a guest. Each connection of a viewer has a websocket of its own, all with the same secret.
-//! One of SPICE connects several times; one of VNC only once.
+//! Sessions with the screen of a guest. Each connection of a viewer has its own websocket, all with the same secret. A
+//! SPICE viewer opens several connections, a VNC viewer only one.
 //!
 //! ```text
 //!   viewer ───── 0 ──> SPICE      the first connection, then one for the picture, one for the keyboard, ...
@@ -27,7 +27,7 @@ use crate::error::Error;
 /// Most connections at once. Viewers need about ten.
 const CONNECTIONS: usize = 32;
 
-/// Session to run.
+/// Parameters of a session with the screen.
 pub(crate) struct Session {
     /// Socket on which the guest's screen is served.
     pub(crate) screen: PathBuf,
@@ -40,7 +40,7 @@ pub(crate) struct Session {
 /// Runs one session until the client closes its control socket, or another session takes over.
 pub(crate) async fn run(session: Session) -> Result<Map<String, Value>, Error> {
     let Session { screen, mut connections, control, taken } = session;
-    let control = controlled(control);
+    let control = wait_for_control_close(control);
     tokio::pin!(control);
     let mut open = FuturesUnordered::new();
     // All arms are cancel-safe.
@@ -57,7 +57,7 @@ pub(crate) async fn run(session: Session) -> Result<Map<String, Value>, Error> {
 }
 
 /// Waits until the client has closed the control socket.
-async fn controlled(control: oneshot::Receiver<WebSocket>) -> Result<(), Error> {
+async fn wait_for_control_close(control: oneshot::Receiver<WebSocket>) -> Result<(), Error> {
     let attached = tokio::time::timeout(ATTACH_DEADLINE, control).await;
     let socket = attached.ok().and_then(Result::ok).ok_or_else(not_attached)?;
     socket::closed(socket).await;
@@ -76,9 +76,9 @@ async fn connect(screen: PathBuf, socket: WebSocket) {
             return;
         }
     };
-    let through = CancellationToken::new();
+    let output_complete = CancellationToken::new();
     tokio::select! {
-        _ = socket::pump_out(guest.clone(), sink, CancellationToken::new(), &through, None) => {}
+        _ = socket::pump_out(guest.clone(), sink, CancellationToken::new(), &output_complete, None) => {}
         _ = socket::pump_in(stream, guest) => {}
     }
 }

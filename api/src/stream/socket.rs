@@ -1,5 +1,5 @@
-//! Copies data between a websocket and a guest's stream. Data is sent in binary frames; an empty text frame ends a
-//! direction.
+//! Copies data between a websocket and a guest's stream. Data is sent in binary frames. An empty text frame, called a
+//! barrier, ends a direction.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -46,15 +46,15 @@ pub(crate) enum Ended {
 
 /// Copies a guest's output to a socket until it ends, or soon after `exited` is cancelled. Then ends the direction.
 ///
-/// Cancels `through` before that: a client may close the socket as soon as it sees the end, long before the program
-/// exits. This does not count as disconnecting.
+/// Cancels `output_complete` before that: a client may close the socket as soon as it sees the end, long before the
+/// program exits. This does not count as disconnecting.
 ///
 /// With `ack`, which [`read_ack`] cancels, the direction ends only after the client has read the output.
 pub(crate) async fn pump_out(
     from: Arc<Fd>,
     mut to: impl futures_util::Sink<Message> + Unpin,
     exited: CancellationToken,
-    through: &CancellationToken,
+    output_complete: &CancellationToken,
     ack: Option<&CancellationToken>,
 ) -> Ended {
     let mut sent = false;
@@ -82,7 +82,7 @@ pub(crate) async fn pump_out(
             }
         }
     }
-    through.cancel();
+    output_complete.cancel();
     if sent && let Some(ack) = ack {
         let frames = async {
             let mut frame = Message::Ping(LAST_PING);
@@ -181,15 +181,15 @@ mod tests {
         let (output, program) = std::io::pipe().unwrap();
         std::io::Write::write_all(&mut &program, b"all").unwrap();
         drop(program);
-        let through = CancellationToken::new();
+        let output_complete = CancellationToken::new();
         // Acts like a client: reads, and closes at the barrier.
         let client = futures_util::sink::unfold(Vec::new(), |mut heard, message: Message| {
-            heard.push((message == Message::Text("".into()), through.is_cancelled()));
+            heard.push((message == Message::Text("".into()), output_complete.is_cancelled()));
             assert!(heard.iter().all(|(barrier, known)| barrier == known), "{heard:?}");
             std::future::ready(Ok::<_, std::io::Error>(heard))
         });
         let from = Arc::new(Fd::new(output.into()).unwrap());
-        let ended = pump_out(from, Box::pin(client), CancellationToken::new(), &through, None).await;
-        assert_eq!((ended, through.is_cancelled()), (Ended::Done, true));
+        let ended = pump_out(from, Box::pin(client), CancellationToken::new(), &output_complete, None).await;
+        assert_eq!((ended, output_complete.is_cancelled()), (Ended::Done, true));
     }
 }

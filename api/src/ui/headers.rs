@@ -8,7 +8,7 @@ use http::{HeaderMap, HeaderValue};
 
 use crate::route::BYTES;
 
-/// Inline styles are for the terminal, which has no colours without them.
+/// Content security policy of the console. Inline styles are allowed because the terminal needs them for colours.
 const PAGE: &str = "default-src 'none'; script-src 'self'; style-src 'self' 'unsafe-inline'; \
     img-src 'self' data: blob:; connect-src 'self'; base-uri 'none'; form-action 'none'; frame-ancestors 'none'; \
     require-trusted-types-for 'script'";
@@ -29,7 +29,7 @@ pub(crate) fn of_api(headers: &mut HeaderMap) {
     headers.insert(CONTENT_SECURITY_POLICY, HeaderValue::from_static("sandbox; default-src 'none'"));
     headers.insert(X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));
     headers.insert(CACHE_CONTROL, HeaderValue::from_static("no-store"));
-    // An image of two files is exported as a form.
+    // A split image is exported as `multipart/form-data`.
     if headers.get(CONTENT_TYPE).is_some_and(|kind| kind == BYTES || kind.as_bytes().starts_with(b"multipart/")) {
         headers.entry(CONTENT_DISPOSITION).or_insert(HeaderValue::from_static("attachment"));
     }

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use axum::body::Body;
 use basalt_api::Origin;
 use basalt_model::{NodeId, ProjectName};
-use basalt_service::event::Happening;
+use basalt_service::event::LifecycleEvent;
 use basalt_service::identity::PeerCertificate;
 use basalt_types::audit::{Kind, Page, Record, Role};
 use futures_util::StreamExt;
@@ -143,7 +143,7 @@ async fn a_tenant_sees_its_own_project_and_nothing_about_others() {
     rival.post("/1.0/profiles?project=shop", json!({"name": "intruder"})).await.error(404);
     own.post("/1.0/instances?project=shop", json!({"name": "c1", "source": {"type": "none"}})).await.error(400);
     own.send(Method::PATCH, "/1.0/projects/shop", json!({"config": {"limits.instances": "9"}})).await.error(403);
-    world.nodes[0].api.tasks.events.lifecycle(Happening {
+    world.nodes[0].api.tasks.events.lifecycle(LifecycleEvent {
         action: "instance-migrated".into(),
         source: "/1.0/instances/web".into(),
         name: "web".into(),

@@ -84,7 +84,7 @@ impl Volumes for FakeVolumes {
         Ok(Some(VolumeUsage { used: 4096, size }))
     }
 
-    async fn bytes_to_move(&self, _: VolumeId, _: (basalt_model::NodeId, &PoolName)) -> Option<u64> {
+    async fn bytes_to_move(&self, _: VolumeId, _: basalt_model::NodeId, _: &PoolName) -> Option<u64> {
         self.stalled.lock().unwrap().take()?.send(()).unwrap();
         std::future::pending().await
     }

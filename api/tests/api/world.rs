@@ -414,7 +414,7 @@ fn next(view: &StateView, instance: &Instance) -> Option<Command> {
         return followed(instance);
     }
     let receives = instance.pending.refresh.as_ref().is_some_and(|refresh| refresh.source.is_none());
-    if receives || instance.spec.origin == Origin::External && !instance.made() {
+    if receives || instance.spec.origin == Origin::External && !instance.has_root_volume() {
         // See `archives`.
         return None;
     }
@@ -426,7 +426,7 @@ fn next(view: &StateView, instance: &Instance) -> Option<Command> {
         let report = Report { phase, request: restore.request, reason, at, ..held };
         return Some(Command::Instance(InstanceCommand::Report { id, report }));
     }
-    if !instance.made() && instance.name.as_str().starts_with("stalled") {
+    if !instance.has_root_volume() && instance.name.as_str().starts_with("stalled") {
         return None;
     }
     let (phase, made, reason) = fate(instance);

@@ -7,12 +7,12 @@ use serde::{Deserialize, Serialize};
 
 use super::{Map, instance, pool, volume};
 
-/// Most snapshots in a file. A cluster could not store the records of more.
+/// Maximum number of snapshots in a file. A cluster could not store the records of more.
 const MAX_SNAPSHOTS: usize = 4096;
-/// Most bytes for the configurations of snapshots that the index does not describe.
+/// Maximum total size of the configurations that are duplicated for snapshots which the index only names.
 const MAX_REPEATED: usize = 16 << 20;
-/// Bytes that an entry takes besides its text.
-const ENTRY: usize = 64;
+/// Estimated size of a configuration entry in bytes, in addition to its text.
+const ENTRY_OVERHEAD: usize = 64;
 
 /// `backup/index.yaml` in a backup file.
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize)]
@@ -79,11 +79,8 @@ impl Index {
         }
     }
 
-    /// Checks that the index means no more than it says, as a stranger may have written it: a snapshot that it only names
-    /// gets the configuration of the whole.
-    ///
-    /// # Errors
-    /// Says what the index does.
+    /// Checks that an untrusted index does not expand into too much state: each snapshot that it only names gets a copy
+    /// of the whole configuration. The error text continues a sentence about the index.
     pub fn bounded(&self) -> Result<(), &'static str> {
         if self.snapshots.len() > MAX_SNAPSHOTS {
             return Err("names more than 4096 snapshots");
@@ -93,19 +90,19 @@ impl Index {
             return Err("names a snapshot twice");
         }
         let Config { container, snapshots, volume, volume_snapshots, .. } = &self.config;
-        let (described, whole): (BTreeSet<&String>, usize) = match container {
+        let (described, config_size): (BTreeSet<&String>, usize) = match container {
             Some(container) => {
                 let devices = container.devices.values().chain(container.expanded_devices.values());
-                let profiles: usize = container.profiles.iter().map(|name| name.len() + ENTRY).sum();
-                let whole = size(&container.config) + devices.map(size).sum::<usize>() + profiles;
-                (snapshots.iter().map(|snapshot| &snapshot.name).collect(), whole)
+                let profiles: usize = container.profiles.iter().map(|name| name.len() + ENTRY_OVERHEAD).sum();
+                let config_size = size(&container.config) + devices.map(size).sum::<usize>() + profiles;
+                (snapshots.iter().map(|snapshot| &snapshot.name).collect(), config_size)
             }
             None => {
-                let whole = volume.as_ref().map_or(0, |volume| size(&volume.config));
-                (volume_snapshots.iter().map(|snapshot| &snapshot.name).collect(), whole)
+                let config_size = volume.as_ref().map_or(0, |volume| size(&volume.config));
+                (volume_snapshots.iter().map(|snapshot| &snapshot.name).collect(), config_size)
             }
         };
-        if names.difference(&described).count().saturating_mul(whole) > MAX_REPEATED {
+        if names.difference(&described).count().saturating_mul(config_size) > MAX_REPEATED {
             Err("has too many undescribed snapshots for its size")
         } else {
             Ok(())
@@ -114,7 +111,7 @@ impl Index {
 }
 
 fn size(config: &Map) -> usize {
-    config.iter().map(|(key, value)| key.len() + value.len() + ENTRY).sum()
+    config.iter().map(|(key, value)| key.len() + value.len() + ENTRY_OVERHEAD).sum()
 }
 
 /// Configuration of what is in a backup file: of an instance with its root volume, or of a storage volume.
@@ -126,7 +123,7 @@ pub struct Config {
     pub container: Option<instance::Instance>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub snapshots: Vec<instance::Snapshot>,
-    /// Says nothing to another server.
+    /// Ignored on import, because it describes a pool of the exporting server.
     #[serde(skip_serializing_if = "Option::is_none", skip_deserializing)]
     pub pool: Option<pool::Pool>,
     #[serde(skip_serializing_if = "Option::is_none")]

@@ -1,4 +1,4 @@
-//! Forwards and load balancers: addresses on the uplink that lead to instances inside a network.
+//! Forwards and load balancers: uplink addresses whose traffic is sent to instances inside a network.
 
 use std::collections::BTreeMap;
 

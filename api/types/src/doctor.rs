@@ -77,11 +77,11 @@ impl Finding {
         Finding { location: member.to_owned(), ..self }
     }
 
-    /// Returns the finding for people, with the remedy below it, in lines of at most `columns` characters.
+    /// Formats the finding as text, with the remedy below it, in lines of at most `columns` characters.
     pub fn text(&self, columns: usize) -> String {
         let at = if self.location.is_empty() { String::new() } else { format!(" ({})", self.location) };
         let head = format!("{} [{}]{at}: {}", self.severity, self.station, self.what);
-        wrapped(&head, ["", "  "], columns) + &wrapped(&self.remedy, ["    "; 2], columns)
+        wrapped(&head, "", "  ", columns) + &wrapped(&self.remedy, "    ", "    ", columns)
     }
 }
 
@@ -101,7 +101,7 @@ impl Checkup {
         }
     }
 
-    /// Returns the report for people.
+    /// Formats the report as text.
     pub fn text(&self) -> String {
         let mut text: String = self.findings.iter().map(|finding| finding.text(COLUMNS)).collect();
         if !text.is_empty() {
@@ -109,7 +109,7 @@ impl Checkup {
         }
         if !self.passed.is_empty() {
             let passed: Vec<&str> = self.passed.iter().map(String::as_str).collect();
-            text.push_str(&wrapped(&format!("Passed: {}", passed.join(", ")), ["", "  "], COLUMNS));
+            text.push_str(&wrapped(&format!("Passed: {}", passed.join(", ")), "", "  ", COLUMNS));
         }
         let count = |severity: &str| self.findings.iter().filter(|finding| finding.severity == severity).count();
         let hosts = self.hosts.len();
@@ -121,7 +121,7 @@ impl Checkup {
 }
 
 /// Breaks a text at spaces. The first line has the first indent. A command in backticks stays on one line if it fits.
-fn wrapped(text: &str, [first, rest]: [&str; 2], columns: usize) -> String {
+fn wrapped(text: &str, first: &str, rest: &str, columns: usize) -> String {
     let width = |text: &str| text.chars().count();
     let mut words: Vec<String> = Vec::new();
     for word in text.split_whitespace() {

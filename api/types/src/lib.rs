@@ -52,7 +52,7 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Deserializer};
 
-/// Text by text, such as configuration keys and their values.
+/// A map of strings, such as configuration keys and their values.
 pub type Map = BTreeMap<String, String>;
 /// Devices by name.
 pub type Devices = BTreeMap<String, Map>;
@@ -60,17 +60,17 @@ pub type Devices = BTreeMap<String, Map>;
 /// The time that means "never".
 pub const ZERO_TIME: &str = "0001-01-01T00:00:00Z";
 
-/// [`ZERO_TIME`] as an owned text, the default of a missing time.
+/// [`ZERO_TIME`] as a `String`, the default of a missing time.
 pub fn zero_time() -> String {
     ZERO_TIME.to_owned()
 }
 
-/// Returns a segment of a URL's path without escapes.
+/// Percent-decodes a URL path segment.
 pub fn unescaped(segment: &str) -> String {
     let mut rest = segment.as_bytes();
     let mut name = Vec::new();
     while let [first, after @ ..] = rest {
-        let code = after.get(..2).filter(|_| *first == b'%').and_then(|code| std::str::from_utf8(code).ok());
+        let code = if *first == b'%' { after.get(..2).and_then(|code| std::str::from_utf8(code).ok()) } else { None };
         let decoded = code.and_then(|code| u8::from_str_radix(code, 16).ok());
         name.push(decoded.unwrap_or(*first));
         rest = if decoded.is_some() { &after[2..] } else { after };
@@ -78,7 +78,7 @@ pub fn unescaped(segment: &str) -> String {
     String::from_utf8_lossy(&name).into_owned()
 }
 
-/// Reads null as the default: YAML has it for `key:` without a value, and clients in Go for a map that was never set.
+/// Deserializes null as the default. YAML has null for `key:` without a value, and Go clients send it for a nil map.
 fn or_default<'de, D: Deserializer<'de>, T: Default + Deserialize<'de>>(from: D) -> Result<T, D::Error> {
     Ok(Option::<T>::deserialize(from)?.unwrap_or_default())
 }

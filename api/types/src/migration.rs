@@ -1,4 +1,4 @@
-//! Moves of instances between members: those in progress, and what others would do. LXD and Incus do not have these calls.
+//! Instance moves between members: those in progress, and plans. LXD and Incus do not have these calls.
 
 use serde::{Deserialize, Serialize};
 

@@ -22,19 +22,19 @@ pub struct Part {
 pub struct Reader<S, F> {
     chunks: S,
     /// `\r\n--boundary`
-    mark: Vec<u8>,
-    held: BytesMut,
-    broken: F,
+    delimiter: Vec<u8>,
+    buffer: BytesMut,
+    malformed: F,
 }
 
 impl<E, S: Stream<Item = Result<Bytes, E>> + Unpin, F: Fn(&str) -> E> Reader<S, F> {
-    /// `broken` makes the error for a malformed body.
-    pub fn new(chunks: S, content_type: &str, broken: F) -> Result<Self, E> {
+    /// `malformed` creates the error for a malformed body.
+    pub fn new(chunks: S, content_type: &str, malformed: F) -> Result<Self, E> {
         let boundary =
-            parameter(content_type, "boundary").ok_or_else(|| broken("multipart body without a boundary"))?;
-        // The first boundary has no line break before it; with one, it looks like all others.
-        let held = BytesMut::from(&b"\r\n"[..]);
-        Ok(Self { chunks, mark: format!("\r\n--{boundary}").into_bytes(), held, broken })
+            parameter(content_type, "boundary").ok_or_else(|| malformed("multipart body without a boundary"))?;
+        // The first boundary has no line break before it. Prepending one lets it match like all others.
+        let buffer = BytesMut::from(&b"\r\n"[..]);
+        Ok(Self { chunks, delimiter: format!("\r\n--{boundary}").into_bytes(), buffer, malformed })
     }
 
     /// The next part, `None` after the last. The current part must have been read to its end.
@@ -43,56 +43,56 @@ impl<E, S: Stream<Item = Result<Bytes, E>> + Unpin, F: Fn(&str) -> E> Reader<S, 
         while let Some(preamble) = self.chunk().await? {
             skipped += preamble.len();
             if skipped > HEAD_LIMIT {
-                return Err((self.broken)("multipart preamble too long"));
+                return Err((self.malformed)("multipart preamble too long"));
             }
         }
-        self.held.advance(self.mark.len());
+        self.buffer.advance(self.delimiter.len());
         self.fill(2).await?;
-        if self.held.starts_with(b"--") {
+        if self.buffer.starts_with(b"--") {
             return Ok(None);
         }
         loop {
-            if let Some(end) = find(&self.held, b"\r\n\r\n") {
-                let head = self.held.split_to(end + 4);
+            if let Some(end) = find(&self.buffer, b"\r\n\r\n") {
+                let head = self.buffer.split_to(end + 4);
                 return parse(&String::from_utf8_lossy(&head))
                     .map(Some)
-                    .ok_or_else(|| (self.broken)("part without name"));
+                    .ok_or_else(|| (self.malformed)("part without name"));
             }
-            if self.held.len() > HEAD_LIMIT {
-                return Err((self.broken)("part header too long"));
+            if self.buffer.len() > HEAD_LIMIT {
+                return Err((self.malformed)("part header too long"));
             }
-            self.more().await?;
+            self.read_chunk().await?;
         }
     }
 
     /// The next bytes of the current part, `None` at its end.
     pub async fn chunk(&mut self) -> Result<Option<Bytes>, E> {
         loop {
-            if let Some(at) = find(&self.held, &self.mark) {
-                return Ok((at > 0).then(|| self.held.split_to(at).freeze()));
+            if let Some(at) = find(&self.buffer, &self.delimiter) {
+                return Ok((at > 0).then(|| self.buffer.split_to(at).freeze()));
             }
-            let safe = self.held.len().saturating_sub(self.mark.len() - 1);
+            let safe = self.buffer.len().saturating_sub(self.delimiter.len() - 1);
             if safe > 0 {
-                return Ok(Some(self.held.split_to(safe).freeze()));
+                return Ok(Some(self.buffer.split_to(safe).freeze()));
             }
-            self.more().await?;
+            self.read_chunk().await?;
         }
     }
 
     async fn fill(&mut self, length: usize) -> Result<(), E> {
-        while self.held.len() < length {
-            self.more().await?;
+        while self.buffer.len() < length {
+            self.read_chunk().await?;
         }
         Ok(())
     }
 
-    async fn more(&mut self) -> Result<(), E> {
+    async fn read_chunk(&mut self) -> Result<(), E> {
         match self.chunks.next().await {
             Some(chunk) => {
-                self.held.extend_from_slice(&chunk?);
+                self.buffer.extend_from_slice(&chunk?);
                 Ok(())
             }
-            None => Err((self.broken)("multipart body ended early")),
+            None => Err((self.malformed)("multipart body ended early")),
         }
     }
 }

@@ -1,5 +1,5 @@
-//! Whether instances and backups are safe now. The server decides that, so that all clients show the same. LXD and Incus
-//! do not have these fields.
+//! The current state of failover, standby copies and backups. The server evaluates it, so that all clients show the
+//! same result. LXD and Incus do not have these fields.
 
 use serde::{Deserialize, Serialize};
 

@@ -1,24 +1,24 @@
-//! Recovery of volumes that the pools of a cluster hold, and that it does not know. Only the unix socket of a member has
-//! these calls: `POST /internal/recover/validate` looks for them, `POST /internal/recover/import` brings them back.
+//! Recovery of volumes that exist in storage pools but are unknown to the cluster. These calls exist only on the unix
+//! socket: `POST /internal/recover/validate` scans for such volumes, and `POST /internal/recover/import` imports them.
 
 use serde::{Deserialize, Serialize};
 
 use super::{Map, or_default};
 
-/// What to look for, or to bring back.
+/// Request body of a scan or an import.
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Post {
-    /// Pools that the cluster does not have, or has elsewhere. Those that it has may be named, without a driver.
+    /// Pools that the cluster does not have, or has in another location. Known pools may be named without a driver.
     #[serde(deserialize_with = "or_default")]
     pub pools: Vec<Pool>,
     /// Start instances that ran when their cluster was lost.
     pub start: bool,
-    /// Bring back what can be, although something is missing for others.
+    /// Import the recoverable volumes even if dependencies of others are missing.
     pub partial: bool,
 }
 
-/// A pool, and where it is.
+/// A pool to scan.
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Pool {
@@ -26,11 +26,11 @@ pub struct Pool {
     pub driver: String,
     #[serde(deserialize_with = "or_default")]
     pub config: Map,
-    /// The member that has it; by default the one that answers.
+    /// The member that has the pool; by default the one that handles the request.
     pub location: String,
 }
 
-/// What there is.
+/// The result of a scan.
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Findings {
@@ -39,12 +39,12 @@ pub struct Findings {
     /// Objects that have to be created first, such as `Network "lab" in project "default"`.
     #[serde(rename = "DependencyErrors")]
     pub missing: Vec<String>,
-    /// What stays behind or comes back changed, and why.
+    /// Notes on the objects that are skipped or changed by the import, with the reasons.
     #[serde(rename = "Notes")]
     pub notes: Vec<String>,
 }
 
-/// A volume that can come back.
+/// A recoverable volume.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Volume {

@@ -32,7 +32,7 @@ impl InstanceTable {
     /// The caller may not see the project.
     pub fn listen(&self, call: &Call) -> Result<Listener, Error> {
         let named = call.projects()?;
-        let project = named.into_iter().next().filter(|_| !call.parameters.all_projects);
+        let project = if call.parameters.all_projects { None } else { named.into_iter().next() };
         let mut running = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         let frames = running.upgrade().filter(|frames| frames.has_changed().is_ok()).unwrap_or_else(|| {
             let (sender, frames) = watch::channel(None);

@@ -1,12 +1,12 @@
-//! rsync, which sees nothing of this host but one volume.
+//! Runs rsync in a mount namespace that exposes one volume and nothing else of this host.
 //!
 //! ```text
 //!  agent --stdin, stdout--> PROGRAM rsync JOB: a root of its own --exec--> rsync ... /volume/
 //!                             /volume   directories of the volume, as the other server expects them
 //!                             /usr ...  the program itself, read-only
 //! ```
-//! As a receiver, rsync does what the other server says: whatever that is, it cannot read or write anything else. All mounts
-//! end with the process, even if the agent is killed.
+//! A receiving rsync obeys the other server, so it must not be able to read or write anything outside the volume. All
+//! mounts disappear with the process, even if the agent is killed.
 
 use std::convert::Infallible;
 use std::ffi::CString;
@@ -30,9 +30,9 @@ use crate::protocol::files;
 pub const COMMAND: &str = files::PROGRAM;
 /// Where rsync finds the volume.
 pub(super) const VOLUME: &str = "/volume/";
-/// Directories that programs need.
-const SYSTEM: [&str; 7] = ["bin", "lib", "lib32", "lib64", "libx32", "sbin", "usr"];
-/// No volume takes longer. A connection that is lost ends it much earlier.
+/// Top-level directories with the host's programs and libraries.
+const SYSTEM_DIRECTORIES: [&str; 7] = ["bin", "lib", "lib32", "lib64", "libx32", "sbin", "usr"];
+/// Time limit of one rsync process. A lost connection ends the process much earlier.
 const DEADLINE: Duration = Duration::from_secs(14 * 24 * 3600);
 const NONE: Option<&str> = None;
 
@@ -42,11 +42,11 @@ pub struct Rsync {
     runner: Arc<dyn CommandRunner>,
     /// `basaltd`.
     program: PathBuf,
-    /// An empty directory. Only the processes themselves see what they mount there.
+    /// An empty directory for the confined root. The mounts there are visible only to the rsync processes.
     scratch: PathBuf,
 }
 
-/// What one process does.
+/// Mounts and arguments of one rsync process.
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) struct Job {
     /// Directories and files of the volume by the names that they have in `/volume`. An empty name is the directory itself.
@@ -61,13 +61,13 @@ impl Rsync {
         Rsync { runner, program: format!("/proc/{}/exe", std::process::id()).into(), scratch }
     }
 
-    /// Uses another `basaltd`, for tests: they are other programs.
+    /// Uses another `basaltd` binary. For tests, whose own executable is not `basaltd`.
     #[must_use]
     pub fn with_program(self, program: PathBuf) -> Self {
         Rsync { program, ..self }
     }
 
-    /// Starts rsync. Its input and output are the connection to the other one.
+    /// Starts rsync. Its stdin and stdout carry the connection to the remote rsync.
     pub(super) async fn start(&self, job: &Job) -> Result<Streaming, ExecError> {
         let failed = |source| ExecError::Spawn { program: COMMAND.into(), source };
         tokio::fs::create_dir_all(&self.scratch).await.map_err(failed)?;
@@ -80,19 +80,17 @@ impl Rsync {
     }
 }
 
-/// Becomes rsync. Call it before there are other threads: they would stay outside.
-///
-/// # Errors
-/// The arguments are wrong, a mount is refused, or there is no rsync.
+/// Confines this process and executes rsync. Call it before any thread is started: other threads would stay outside the
+/// new namespace.
 pub fn run(arguments: &[String]) -> io::Result<Infallible> {
     let [scratch, job] = arguments else {
         return Err(io::Error::new(io::ErrorKind::InvalidInput, "rsync: the agent starts this itself"));
     };
     let job: Job = serde_json::from_str(job)?;
-    // rsync must not have them, and they may have the numbers that `files::CONNECT` needs.
+    // rsync must not inherit these descriptors, and they may occupy the numbers that `files::CONNECT` needs.
     basalt_runtime::inherited::close()?;
     if job.sends {
-        give_connection()?;
+        duplicate_connection()?;
     }
     confine(Path::new(scratch), &job)?;
     let text = |text: &str| CString::new(text).map_err(io::Error::from);
@@ -104,9 +102,9 @@ pub fn run(arguments: &[String]) -> io::Result<Infallible> {
     })
 }
 
-/// Leaves the connection open where [`files::CONNECT`] looks for it. What rsync itself says must not get into it.
-fn give_connection() -> io::Result<()> {
-    // They become files 3 and 4, as no others are open.
+/// Moves the connection to the descriptors that [`files::CONNECT`] uses, so that rsync's own output cannot corrupt it.
+fn duplicate_connection() -> io::Result<()> {
+    // The duplicates become descriptors 3 and 4, as no others are open.
     fcntl(io::stdin(), FcntlArg::F_DUPFD(3))?;
     fcntl(io::stdout(), FcntlArg::F_DUPFD(3))?;
     let null = File::options().read(true).write(true).open("/dev/null")?;
@@ -120,7 +118,7 @@ fn confine(root: &Path, job: &Job) -> io::Result<()> {
     unshare(CloneFlags::CLONE_NEWNS)?;
     mount(NONE, "/", NONE, MsFlags::MS_REC | MsFlags::MS_PRIVATE, NONE)?;
     mount(Some("tmpfs"), root, Some("tmpfs"), MsFlags::MS_NOSUID, Some("mode=755,size=4m"))?;
-    for name in SYSTEM {
+    for name in SYSTEM_DIRECTORIES {
         let from = Path::new("/").join(name);
         let to = root.join(name);
         match from.symlink_metadata() {
@@ -138,14 +136,14 @@ fn confine(root: &Path, job: &Job) -> io::Result<()> {
         bind(from, &volume.join(name), closed | MsFlags::MS_NOEXEC | access)?;
     }
     chdir(root)?;
-    // The old root is then above the new one, and goes.
+    // `pivot_root` stacks the old root on top of the new one, from where it is then unmounted.
     pivot_root(".", ".")?;
     umount2(".", MntFlags::MNT_DETACH)?;
     chdir("/")?;
     Ok(mount(NONE, "/", NONE, MsFlags::MS_BIND | MsFlags::MS_REMOUNT | MsFlags::MS_RDONLY | closed, NONE)?)
 }
 
-/// Shows a directory or file at another place, which is made if it is missing.
+/// Bind-mounts a directory or file, and creates the mount point if it is missing.
 fn bind(from: &Path, to: &Path, flags: MsFlags) -> io::Result<()> {
     let at = |error: io::Error| io::Error::new(error.kind(), format!("{}: {error}", from.display()));
     let make = || if from.metadata()?.is_dir() { std::fs::create_dir(to) } else { File::create_new(to).map(drop) };

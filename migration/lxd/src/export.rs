@@ -1,4 +1,4 @@
-//! The one volume that another cluster may have.
+//! Exports a single volume to another cluster.
 
 use std::sync::Arc;
 
@@ -18,7 +18,7 @@ pub(super) struct Offered {
 }
 
 impl Offered {
-    fn has(&self, request: &Request) -> bool {
+    fn permits(&self, request: &Request) -> bool {
         (request.source, request.epoch, request.point) == (self.volume, self.epoch, self.point)
             && request.target_epoch.is_none()
             && request.snapshots.iter().all(|(snapshot, _)| self.snapshots.contains(snapshot))
@@ -28,7 +28,7 @@ impl Offered {
 #[async_trait]
 impl Library for Offered {
     async fn export_volume(&self, request: &Request) -> Result<VolumeExport, Refusal> {
-        if self.has(request) {
+        if self.permits(request) {
             self.sender.export_volume(request).await
         } else {
             Err(Refusal { why: "this was not offered".into(), passes: false })
@@ -36,6 +36,6 @@ impl Library for Offered {
     }
 
     async fn recalled(&self, request: &Request) {
-        self.sender.disturbed(request).await;
+        self.sender.until_inconsistent(request).await;
     }
 }

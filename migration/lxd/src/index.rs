@@ -5,7 +5,7 @@ use basalt_types::backup_file::Config;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value, json};
 
-/// Each name here, and on the way.
+/// Each key's name in a backup file and in the index on the wire.
 const NAMES: [(&str, &str); 5] = [
     ("container", "Container"),
     ("snapshots", "Snapshots"),
@@ -14,7 +14,7 @@ const NAMES: [(&str, &str); 5] = [
     ("volume_snapshots", "VolumeSnapshots"),
 ];
 /// Largest index in bytes. Each snapshot takes a few kB.
-pub(super) const MOST: usize = 16 << 20;
+pub(super) const MAX_SIZE: usize = 16 << 20;
 
 /// Answer to an index.
 #[derive(Debug, Serialize, Deserialize)]
@@ -37,10 +37,7 @@ impl Receipt {
         serde_json::to_vec(&Receipt { refresh: Some(refresh), ..Receipt::default() }).unwrap_or_default()
     }
 
-    /// Reads the answer of the other server.
-    ///
-    /// # Errors
-    /// It refuses the index.
+    /// Checks that the other server's receipt accepts the index.
     pub(super) fn check(text: &[u8]) -> Result<(), PortError> {
         let receipt: Receipt = serde_json::from_slice(text).map_err(|error| unreadable(&error))?;
         match receipt.status_code {
@@ -63,7 +60,7 @@ pub(super) fn write(config: &Config) -> Result<Vec<u8>, PortError> {
     serde_json::to_vec(&json!({"config": renamed})).map_err(failed)
 }
 
-/// Reads the index of another server. What it says has to be checked.
+/// Parses the index of another server. The caller must validate its content.
 pub(super) fn read(text: &[u8]) -> Result<Config, PortError> {
     let mut found: Value = serde_json::from_slice(text).map_err(|error| unreadable(&error))?;
     let mut config = found.get_mut("config").map(Value::take).unwrap_or_default();
@@ -76,7 +73,7 @@ fn unreadable(error: &serde_json::Error) -> PortError {
     PortError::Invalid(format!("the other server's description of it cannot be parsed: {error}"))
 }
 
-/// Leaves out what is `null`: an empty list or map, for example.
+/// Removes `null` values recursively. Other servers send them for empty lists and maps, for example.
 fn without_nulls(value: Value) -> Option<Value> {
     match value {
         Value::Null => None,

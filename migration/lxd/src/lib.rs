@@ -4,7 +4,7 @@
 //! ```text
 //!  API --Payload-> send ---> headers, index ---> a session of our own, if the other side is Basalt
 //!                                          '---> rsync and disks
-//!  API <-Incoming- receive: headers, index ---> Arrivals --agent--> Build: state by state
+//!  API <-Incoming- receive: headers, index ---> IncomingVolumes --agent--> Build: state by state
 //! ```
 //! **Invariants.** User-supplied addresses are checked like those of image servers. The other server is not trusted,
 //! and neither is rsync, which that server controls: see [`confined`]. Another cluster gets only the volume that it was
@@ -48,7 +48,7 @@ pub struct NodeMigrations {
 #[async_trait]
 impl Migrations for NodeMigrations {
     fn check(&self, peer: &Peer) -> Result<(), PortError> {
-        self.remotes.judge(&link::url(peer, "")?)
+        self.remotes.check_address(&link::url(peer, "")?)
     }
 
     async fn send(
@@ -75,19 +75,19 @@ fn form(payload_kind: PayloadKind) -> Form {
     }
 }
 
-/// Counts bytes that were passed on.
+/// Adds transferred bytes to the progress meter.
 fn add(meter: &Mutex<Meter<'_>>, bytes: u64) {
     let mut meter = meter.lock().unwrap_or_else(PoisonError::into_inner);
     meter.add(usize::try_from(bytes).unwrap_or(usize::MAX));
 }
 
-/// Says why rsync has failed.
+/// Builds an error message from the stderr of a failed rsync.
 fn rsync_failed(error: &ExecError) -> String {
     let said: Vec<&str> = error.stderr().lines().filter(|line| !line.trim().is_empty()).collect();
     if said.is_empty() { chain(error) } else { format!("rsync failed: {}", said.join("; ")) }
 }
 
-/// The other server is gone, or does not keep to the protocol.
+/// The error for a lost connection or a protocol violation by the other server.
 fn lost(error: std::io::Error) -> PortError {
     PortError::Unavailable(format!("the copy to or from the other server failed: {error}"))
 }

@@ -1,4 +1,4 @@
-//! The two websockets to another server, whoever connects.
+//! The two websockets to another server. Either side may open them.
 
 use std::future::ready;
 use std::io;
@@ -21,9 +21,9 @@ use crate::NodeMigrations;
 use crate::protocol::{Message, Socket};
 
 /// How long the other server, or its client, may take to connect.
-const ATTACH: Duration = Duration::from_secs(30);
-/// Largest message in bytes, as at our own websockets. The other servers send 32 kB, but indexes in one piece.
-const MESSAGE: usize = 16 << 20;
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(30);
+/// Largest message in bytes, as on our own websockets. Other servers send 32 kB chunks, but an index as one message.
+const MAX_MESSAGE_SIZE: usize = 16 << 20;
 
 /// Both websockets.
 #[derive(Debug)]
@@ -44,12 +44,12 @@ impl NodeMigrations {
         match way {
             Transport::Awaited { control, files } => {
                 let both = async { Some((control.await.ok()?, files.await.ok()?)) };
-                let (control, files) = tokio::time::timeout(ATTACH, both)
+                let (control, files) = tokio::time::timeout(CONNECT_TIMEOUT, both)
                     .await
                     .ok()
                     .flatten()
                     .ok_or_else(|| PortError::Unavailable("the other server did not connect in time".into()))?;
-                Ok(Sockets { control: served(control), files: served(files) })
+                Ok(Sockets { control: from_accepted(control), files: from_accepted(files) })
             }
             Transport::Dialled(peer) => {
                 let access = self.remotes.access(&peer.certificate, &peer.policy).await?;
@@ -58,17 +58,17 @@ impl NodeMigrations {
                     let access = &access;
                     async move { self.remotes.fetcher.websocket(access, &url(peer, &secret)?).await }
                 };
-                // In this order: some servers wait for the first one only so long.
+                // The order matters: some servers wait only briefly for the control socket.
                 let control = open(peer.control.clone()).await?;
                 let files = open(peer.files.clone()).await?;
-                Ok(Sockets { control: dialled(control).await, files: dialled(files).await })
+                Ok(Sockets { control: from_dialled(control).await, files: from_dialled(files).await })
             }
         }
     }
 }
 
-/// Converts a websocket that was opened from outside.
-fn served(socket: ws::WebSocket) -> Socket {
+/// Converts a websocket that the other server has opened.
+fn from_accepted(socket: ws::WebSocket) -> Socket {
     let (out, input) = socket.split();
     let out = out.sink_map_err(io::Error::other).with(|message: Message| {
         ready(io::Result::Ok(match message {
@@ -88,8 +88,9 @@ fn served(socket: ws::WebSocket) -> Socket {
 }
 
 /// Converts a websocket that this member has opened.
-async fn dialled(connection: Upgraded) -> Socket {
-    let config = WebSocketConfig::default().max_message_size(Some(MESSAGE)).max_frame_size(Some(MESSAGE));
+async fn from_dialled(connection: Upgraded) -> Socket {
+    let config =
+        WebSocketConfig::default().max_message_size(Some(MAX_MESSAGE_SIZE)).max_frame_size(Some(MAX_MESSAGE_SIZE));
     let socket = WebSocketStream::from_raw_socket(TokioIo::new(connection), Role::Client, Some(config)).await;
     let (out, input) = socket.split();
     let out = out.sink_map_err(io::Error::other).with(|message: Message| {

@@ -1,4 +1,4 @@
-//! What the protocol of LXD and Incus leaves out of a tree.
+//! Detects file properties that the migration protocol of LXD and Incus does not transfer.
 
 use std::collections::HashSet;
 use std::io;
@@ -7,10 +7,10 @@ use std::path::Path;
 use basalt_storage::confined::flags::PROTECTION;
 use basalt_storage::confined::{NodeKind, Tree, Visit, acl};
 
-/// What a VM has beside its disk.
-pub(super) const OF_VMS: &str = "the UEFI variables and the TPM state";
+/// The parts of a VM, besides its disk, that are not transferred.
+pub(super) const VM_OMISSIONS: &str = "the UEFI variables and the TPM state";
 
-/// Names the first property of the files below `root` that rsync does not bring to the other server. Blocks.
+/// Describes the first property of the files below `root` that rsync does not transfer. Blocks.
 pub(super) fn find(root: &Path, sends_xattrs: bool) -> Option<String> {
     let mut omission = None;
     let searched = search(root, sends_xattrs, &mut omission);
@@ -42,7 +42,7 @@ fn search(root: &Path, sends_xattrs: bool, omission: &mut Option<String>) -> io:
             return Ok(());
         };
         *omission = Some(format!("{property}, as of {:?}", Path::new("/").join(path)));
-        // One is enough, and only an error ends a walk.
+        // One finding is enough, and only an error stops the walk.
         Err(io::ErrorKind::Interrupted.into())
     })
 }

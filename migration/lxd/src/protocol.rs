@@ -1,18 +1,19 @@
 //! Copies from and to servers of LXD and Incus, in their protocol, over any two message sockets.
 //!
 //! ```text
-//!  control   source --- Header: what there is, and how it can come ---> target
-//!            source <-- Header: which of it is wanted, and how ------- target
+//!  control   source --- Header: offered snapshots and formats --------> target
+//!            source <-- Header: requested snapshots and format ------- target
 //!  fs        source --- index (JSON) --------------------------------> target
 //!            source <-- receipt (JSON) ------------------------------- target
 //!            source --- a stream for each snapshot, then the volume --> target      files: rsync, which talks both ways
 //!  control   source <-- Verdict --------------------------------------- target      disks: their bytes
 //! ```
-//! Between Basalt clusters the headers agree on a [`Session`](basalt_transfer::Sessions) instead of what goes over `fs`: other servers
-//! ignore the field.
+//! Between Basalt clusters, the headers negotiate a [`Session`](basalt_transfer::Sessions) that replaces the streams on
+//! `fs`. Other servers ignore that header field.
 //!
-//! **Invariants.** No field of the other side is believed: names, numbers and sizes are checked by whoever uses them, and
-//! messages have a limit. **Failure.** Either side may end the copy at any time with a [`Verdict`], or by closing `control`.
+//! **Invariants.** No field from the other side is trusted: the code that uses a name, number or size validates it, and
+//! messages have a size limit. **Failure.** Either side may end the copy at any time with a [`Verdict`], or by closing
+//! `control`.
 //!
 //! **Not here.** Connections, and the volumes themselves.
 

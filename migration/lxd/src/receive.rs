@@ -1,4 +1,4 @@
-//! The target's side.
+//! Receives an instance or volume from another server.
 //!
 //! ```text
 //!  open: offer --> choose: answer, index --> bring --agent--> fill: a Build, state by state --commit--> end: verdict
@@ -30,7 +30,7 @@ use tokio::fs::File;
 use tokio::io::DuplexStream;
 
 use crate::link::Sockets;
-use crate::protocol::begin::{Begun, begin};
+use crate::protocol::begin::{StartedBuild, begin};
 use crate::protocol::header::{self, Form, Header, Offer, Verdict};
 use crate::protocol::socket::{pass_in, pass_out};
 use crate::protocol::{Socket, block};
@@ -40,12 +40,12 @@ use crate::{NodeMigrations, Rsync, add, form, index, lost};
 const TIMEOUT: Duration = Duration::from_secs(120);
 /// How long the other side may take to close the connection after the end.
 const LINGER: Duration = Duration::from_secs(5);
-/// Bytes that a session has on the way from the socket.
-const BUFFER: usize = 1 << 20;
-/// What a volume is made in, in errors.
+/// Size of the buffer between the socket and a session, in bytes.
+const BUFFER_SIZE: usize = 1 << 20;
+/// How error messages name the destination of a volume.
 const PLACE: &str = "the storage pool";
-/// Disks are made in multiples of this.
-const ROUNDED: u64 = 8192;
+/// Disk sizes are rounded up to a multiple of this.
+const DISK_ALIGNMENT: u64 = 8192;
 
 /// Waits for an offer.
 pub(super) async fn open(
@@ -70,7 +70,7 @@ pub(super) async fn open(
     }))
 }
 
-/// Returns the snapshots of an offer, with the times that it has.
+/// Returns the snapshots of an offer, with their creation times where the offer includes them.
 fn offered(offer: &Header, payload_kind: PayloadKind) -> Vec<Offered> {
     let micros = |created: i64| match payload_kind {
         PayloadKind::Container | PayloadKind::Vm => created.saturating_mul(1_000_000),
@@ -91,7 +91,7 @@ fn offered(offer: &Header, payload_kind: PayloadKind) -> Vec<Offered> {
     all.collect()
 }
 
-/// A volume of another server.
+/// An incoming transfer from another server.
 #[derive(Debug, Clone)]
 struct Transfer {
     /// Shared by the request and the agent, which receives the content.
@@ -127,7 +127,7 @@ impl Incoming for Transfer {
         let Sockets { control, files } = &mut *self.sockets.lock().await;
         header::send(control, &self.answer).await.map_err(lost)?;
         if self.answer.has_index() {
-            let text = tokio::time::timeout(TIMEOUT, files.receive_text(index::MOST)).await;
+            let text = tokio::time::timeout(TIMEOUT, files.receive_text(index::MAX_SIZE)).await;
             let text = text.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into())).map_err(lost)?;
             self.config = index::read(&text)?;
             files.send_text(index::Receipt::write(refresh)).await.map_err(lost)?;
@@ -159,7 +159,7 @@ impl Transfer {
         owners::of(&Index { snapshots: self.answer.names.clone(), config: self.config.clone(), ..Index::default() })
     }
 
-    /// Most bytes that a disk may have. LXD says it only in the configuration of the volume.
+    /// Returns the size of the incoming disk. LXD states it only in the configuration of the volume.
     fn disk(&self, to: &NewVolume) -> u64 {
         let said = self.offer.size.and_then(|size| u64::try_from(size).ok()).filter(|size| *size > 0);
         let configured = || volume::SIZE.of(&self.config.volume.as_ref()?.config);
@@ -167,7 +167,7 @@ impl Transfer {
     }
 }
 
-/// A volume of another server that has a record here.
+/// The content of an incoming volume whose record exists in this cluster.
 struct Content {
     transfer: Transfer,
     id: VolumeId,
@@ -195,7 +195,7 @@ impl Fill for Content {
     async fn fill(self: Box<Self>, store: &Store, to: &NewVolume) -> Result<(), StepError> {
         let filled = self.receive(store, to).await;
         if let Err(error) = &filled {
-            // Immediately, or the source may fail first, with a less specific error.
+            // Report the failure immediately, or the source may fail first, with a less specific error.
             self.transfer.report(&Verdict::failed(answer(error.to_string()))).await;
         }
         filled
@@ -210,7 +210,7 @@ impl Content {
         if let Some(session) = self.transfer.answer.session.clone() {
             return self.session(target, &session).await;
         }
-        let Some(Begun { mut build, temporary }) = begin(target).await? else { return Ok(()) };
+        let Some(StartedBuild { mut build, temporary }) = begin(target).await? else { return Ok(()) };
         let made = async {
             self.states(&mut *build, to, refresh).await?;
             build.finish().await?;
@@ -227,21 +227,22 @@ impl Content {
     async fn session(&self, target: Target<'_>, offer: &Offer) -> Result<(), StepError> {
         let all = self.transfer.offer.names.iter().zip(&offer.snapshots);
         let wanted = all.filter(|(name, _)| self.transfer.answer.names.contains(name));
-        let theirs = wanted.map(|(_, id)| id.parse().map_err(wrong)).collect::<Result<Vec<SnapshotId>, StepError>>()?;
+        let theirs =
+            wanted.map(|(_, id)| id.parse().map_err(invalid_offer)).collect::<Result<Vec<SnapshotId>, StepError>>()?;
         let point = match offer.point.as_str() {
             "" => Point::Now,
-            id => Point::Snapshot(id.parse().map_err(wrong)?),
+            id => Point::Snapshot(id.parse().map_err(invalid_offer)?),
         };
         let options = FetchOptions {
-            source: offer.volume.parse().map_err(wrong)?,
+            source: offer.volume.parse().map_err(invalid_offer)?,
             epoch: Epoch(offer.epoch),
             target_epoch: None,
             selection: Selection { point, snapshots: theirs.into_iter().zip(self.snapshots.iter().copied()).collect() },
             rate: None,
         };
-        let (near, far) = tokio::io::duplex(BUFFER);
+        let (near, far) = tokio::io::duplex(BUFFER_SIZE);
         let (from, to) = tokio::io::split(near);
-        let link = Once(Mutex::new(Some(far)));
+        let link = SingleConnection(Mutex::new(Some(far)));
         let meter = Mutex::new(Meter::new("volume", None, &*self.notify));
         let Sockets { control, files } = &mut *self.transfer.sockets.lock().await;
         let Socket { out, input } = files;
@@ -252,13 +253,13 @@ impl Content {
         let lost = tokio::select! {
             fetched = &mut fetched => {
                 fetched?;
-                // The source gets the end of the stream, if it is still there. The volume is complete anyway.
+                // Signal the end of the stream to the source, if it is still connected. The volume is complete anyway.
                 drop(link.open().await);
                 let _ = tokio::time::timeout(LINGER, carry).await;
                 return Ok(());
             }
             carried = &mut carry => match carried {
-                // The last bytes have come.
+                // The source has sent everything.
                 Ok(()) => return Ok(fetched.await.map(drop)?),
                 Err(error) => error.to_string(),
             },
@@ -270,7 +271,7 @@ impl Content {
         Err(StepError::PeerGone(format!("the other cluster stopped sending the volume: {lost}")))
     }
 
-    /// Receives the snapshots and the volume, each into a state that begins with the one before.
+    /// Receives the snapshots and then the volume, each on top of the previous state.
     async fn states(&self, build: &mut dyn Build, to: &NewVolume, refresh: bool) -> Result<(), StepError> {
         let (main, of_snapshots) = self.transfer.owners().map_err(|error| StepError::Refused(error.to_string()))?;
         if of_snapshots.len() != self.snapshots.len() {
@@ -282,7 +283,7 @@ impl Content {
             build.snapshot(snapshot, snapshot.into()).await?;
             keep = true;
         }
-        let times = if self.transfer.answer.comes_twice() { 2 } else { 1 };
+        let times = if self.transfer.answer.sends_files_twice() { 2 } else { 1 };
         self.state(build, to, keep, &main, times).await
     }
 
@@ -297,13 +298,13 @@ impl Content {
         let form = form(self.transfer.payload_kind);
         let size = (form == Form::Disk).then(|| self.transfer.disk(to));
         if let (Some(size), Some(most)) = (size, to.size)
-            && size > most.saturating_add(ROUNDED)
+            && size > most.saturating_add(DISK_ALIGNMENT)
         {
             let why =
                 format!("its disk is {size} bytes, but the requested volume size is {most}: use the size of the disk");
             return Err(StepError::Refused(why));
         }
-        // Disks come as a whole.
+        // A disk is always sent in full, so the previous state is not kept.
         let attached = build.state(keep && form == Form::Files, size).await?;
         let features = self.transfer.answer.features(form);
         let files = &mut self.transfer.sockets.lock().await.files;
@@ -332,16 +333,16 @@ impl Content {
     }
 }
 
-fn wrong<E>(_: E) -> StepError {
+fn invalid_offer<E>(_: E) -> StepError {
     "the other cluster sent an invalid offer".into()
 }
 
-/// The connection to another cluster. There is no second one: only its client could open that.
+/// A link with a single connection to another cluster. Only the client of the copy could open a second one.
 #[derive(Debug)]
-struct Once(Mutex<Option<DuplexStream>>);
+struct SingleConnection(Mutex<Option<DuplexStream>>);
 
 #[async_trait]
-impl Link for Once {
+impl Link for SingleConnection {
     async fn open(&self) -> io::Result<Box<dyn Connection>> {
         let connection = self.0.lock().unwrap_or_else(PoisonError::into_inner).take();
         match connection {

@@ -1,4 +1,4 @@
-//! The source's side.
+//! Sends an instance or volume to another server.
 
 use std::io;
 use std::path::PathBuf;
@@ -28,12 +28,12 @@ use crate::{NodeMigrations, add, form, index, lost, omission, rsync_failed};
 
 /// How long the other side may take to answer.
 const TIMEOUT: Duration = Duration::from_secs(120);
-/// How long the last bytes may take, once the other side has said that it has them.
-const LAST: Duration = Duration::from_secs(30);
-/// Bytes that a session has on the way to the socket.
-const BUFFER: usize = 1 << 20;
-/// What an instance has besides its root.
-const SURROUNDINGS: [&str; 2] = ["metadata.yaml", "templates"];
+/// How long sending may take to finish after the other side has confirmed the copy.
+const FINISH_TIMEOUT: Duration = Duration::from_secs(30);
+/// Size of the buffer between a session and the socket, in bytes.
+const BUFFER_SIZE: usize = 1 << 20;
+/// The files of an instance that are sent along with its root.
+const METADATA_FILES: [&str; 2] = ["metadata.yaml", "templates"];
 
 /// Sends a volume. Notifies the other side on failure.
 pub(super) async fn send(
@@ -46,7 +46,7 @@ pub(super) async fn send(
     let Sockets { mut control, mut files } = sockets;
     let sent = Source { node, payload, notify, omits }.send(&mut control, &mut files).await;
     if let Err(error) = &sent {
-        // It may have gone.
+        // The other side may have disconnected.
         let _ = header::send(&mut control, &Verdict::failed(error.to_string())).await;
     }
     control.close().await;
@@ -72,7 +72,7 @@ impl Source<'_> {
         answer.check(&offer, form).map_err(lost)?;
         if answer.has_index() {
             files.send_text(index::write(&self.payload.config)?).await.map_err(lost)?;
-            let receipt = tokio::time::timeout(TIMEOUT, files.receive_text(index::MOST)).await;
+            let receipt = tokio::time::timeout(TIMEOUT, files.receive_text(index::MAX_SIZE)).await;
             let receipt = receipt.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into())).map_err(lost)?;
             index::Receipt::check(&receipt)?;
         }
@@ -80,24 +80,26 @@ impl Source<'_> {
             Some(_) => {
                 // The session locks the volume itself.
                 drop(held);
-                supervised(control, &answer, self.session(epoch, files)).await
+                run_until_verdict(control, &answer, self.session(epoch, files)).await
             }
-            None => supervised(control, &answer, self.states(&store, form, &answer, files)).await,
+            None => run_until_verdict(control, &answer, self.states(&store, form, &answer, files)).await,
         }
     }
 
     async fn offer(&self, store: &Store, form: Form, epoch: Epoch) -> Result<Header, PortError> {
         let Payload { payload_kind, volume, point, snapshots, config, runs, .. } = self.payload;
         let of_snapshots = match payload_kind {
-            PayloadKind::Container | PayloadKind::Vm => config.snapshots.iter().map(of_instance).collect(),
-            PayloadKind::Files | PayloadKind::Disk => config.volume_snapshots.iter().map(of_volume).collect(),
+            PayloadKind::Container | PayloadKind::Vm => config.snapshots.iter().map(from_instance_snapshot).collect(),
+            PayloadKind::Files | PayloadKind::Disk => {
+                config.volume_snapshots.iter().map(from_volume_snapshot).collect()
+            }
         };
         let view = self.view(store, point.map_or(Point::Now, Point::Snapshot)).await?;
         let (size, view) = spawn_blocking("measure disk", move || (length(&view), view))
             .await
             .map_err(|error| PortError::Internal(error.to_string()))?;
         let mut offer = Header::offer(form, of_snapshots);
-        // Incus 6.0 ends if it is missing for a storage volume.
+        // Incus 6.0 aborts if a storage volume has no size.
         offer.size = size.map_err(lost)?.or((*payload_kind == PayloadKind::Files).then_some(0));
         offer.owners = shift(&view);
         offer.session = Some(Offer::new(*volume, epoch, *point, snapshots));
@@ -115,7 +117,7 @@ impl Source<'_> {
         let offered =
             Offered { sender: sender.clone(), volume: *volume, epoch, point: *point, snapshots: snapshots.clone() };
         let sessions = Sessions::new(Arc::new(offered), sender.scratch(), sender.supervisor.clone());
-        let (near, far) = tokio::io::duplex(BUFFER);
+        let (near, far) = tokio::io::duplex(BUFFER_SIZE);
         sessions.accept_once(Box::new(far));
         let (from, to) = tokio::io::split(near);
         let meter = Mutex::new(Meter::new("volume", None, self.notify));
@@ -140,7 +142,7 @@ impl Source<'_> {
         };
         let moment = moment.map_err(refused)?;
         let point = point.or(moment.as_ref().map(|moment| moment.snapshot)).map_or(Point::Now, Point::Snapshot);
-        let again = (*runs && answer.comes_twice()).then_some(point);
+        let again = (*runs && answer.sends_files_twice()).then_some(point);
         let all = wanted.map(|(_, snapshot)| Point::Snapshot(*snapshot)).chain([point]).chain(again);
         let main = shift(&self.view(store, point).await?);
         if self.payload.payload_kind == PayloadKind::Files && !main.is_empty() {
@@ -148,7 +150,7 @@ impl Source<'_> {
                  it to another pool first";
             return Err(PortError::Invalid(why.into()));
         }
-        // After the copy of a snapshot, no client deletes anything.
+        // A client never deletes the source after copying a snapshot, so omissions need no check then.
         let mut is_checked = self.payload.point.is_some();
         for point in all {
             if !is_checked && let Some(omission) = self.omission(store, point, answer.features(form)).await? {
@@ -166,10 +168,10 @@ impl Source<'_> {
         Ok(())
     }
 
-    /// Names something that the other server does not get of a state.
+    /// Describes a property of this state that the protocol does not transfer, if there is one.
     async fn omission(&self, store: &Store, point: Point, features: Features) -> Result<Option<String>, PortError> {
         match self.payload.payload_kind {
-            PayloadKind::Vm => Ok(Some(omission::OF_VMS.to_owned())),
+            PayloadKind::Vm => Ok(Some(omission::VM_OMISSIONS.to_owned())),
             PayloadKind::Disk => Ok(None),
             PayloadKind::Container | PayloadKind::Files => {
                 let view = self.view(store, point).await?;
@@ -189,10 +191,10 @@ impl Source<'_> {
         files: &mut Socket,
     ) -> Result<(), PortError> {
         let directory = view.volume();
-        let surroundings = SURROUNDINGS.map(|name| (name.to_owned(), directory.join(name)));
+        let metadata_files = METADATA_FILES.map(|name| (name.to_owned(), directory.join(name)));
         let parts: Vec<(String, PathBuf)> = match self.payload.payload_kind {
-            PayloadKind::Container => surroundings.into_iter().chain([("rootfs".to_owned(), view.root())]).collect(),
-            PayloadKind::Vm => surroundings.into(),
+            PayloadKind::Container => metadata_files.into_iter().chain([("rootfs".to_owned(), view.root())]).collect(),
+            PayloadKind::Vm => metadata_files.into(),
             PayloadKind::Files => vec![(String::new(), view.root())],
             PayloadKind::Disk => Vec::new(),
         };
@@ -214,7 +216,7 @@ impl Source<'_> {
         features: Features,
         files: &mut Socket,
     ) -> Result<(), PortError> {
-        // Some of them are missing in an instance without an image.
+        // An instance without an image lacks some of these files.
         parts.retain(|(_, path)| fs::symlink_metadata(path).is_ok_and(|found| !found.is_symlink()));
         let mut arguments = files::sender(features, VOLUME);
         let view = self.node.sender.cluster.view();
@@ -225,20 +227,20 @@ impl Source<'_> {
         let failed = |why: String| PortError::Internal(why);
         let mut rsync = self.node.rsync.start(&job).await.map_err(|error| failed(rsync_failed(&error)))?;
         let ends = rsync.stdout.take().zip(rsync.stdin.take());
-        let ends = ends.ok_or_else(|| failed("rsync has no input or output".into()))?;
+        let (stdout, stdin) = ends.ok_or_else(|| failed("rsync has no input or output".into()))?;
         let meter = Mutex::new(Meter::new("files", None, self.notify));
-        let joined = files::connect(files, ends, true, &|bytes| add(&meter, bytes)).await;
+        let joined = files::connect(files, stdout, stdin, true, &|bytes| add(&meter, bytes)).await;
         let ended = rsync.wait().await;
         joined.map_err(lost)?;
         match ended {
-            Err(error) if !files::is_good(error.exit_code(), self.payload.runs) => Err(failed(rsync_failed(&error))),
+            Err(error) if !files::is_success(error.exit_code(), self.payload.runs) => Err(failed(rsync_failed(&error))),
             Ok(()) | Err(_) => Ok(()),
         }
     }
 }
 
-/// Does the work until the other side has said how it went.
-async fn supervised(
+/// Runs `work` while waiting for the other side's verdict.
+async fn run_until_verdict(
     control: &mut Socket,
     answer: &Header,
     work: impl Future<Output = Result<(), PortError>>,
@@ -247,21 +249,22 @@ async fn supervised(
     let verdict = tokio::select! {
         done = &mut work => {
             done?;
-            return judged(answer, header::verdict(control).await.map_err(lost)?);
+            return check_verdict(answer, header::verdict(control).await.map_err(lost)?);
         }
         verdict = header::verdict(control) => verdict.map_err(lost)?,
     };
-    judged(answer, verdict)?;
-    // Basalt confirms only what it has stored, so the end of the session adds nothing.
+    check_verdict(answer, verdict)?;
+    // Basalt confirms only after it has stored the volume, so there is no need to wait for the session's end.
     if answer.session.is_some() {
         return Ok(());
     }
     let late = || PortError::Unavailable("the other server closed the connection prematurely".into());
-    tokio::time::timeout(LAST, work).await.map_err(|_| late())?
+    tokio::time::timeout(FINISH_TIMEOUT, work).await.map_err(|_| late())?
 }
 
-/// LXD only closes the connection, and rsync reports its errors. Basalt always sends a verdict.
-fn judged(answer: &Header, verdict: Option<Verdict>) -> Result<(), PortError> {
+/// Converts a verdict to a result. LXD sends none on success and only closes the connection; rsync reports its errors.
+/// Basalt always sends a verdict.
+fn check_verdict(answer: &Header, verdict: Option<Verdict>) -> Result<(), PortError> {
     match verdict {
         Some(Verdict { success: false, why }) => {
             Err(PortError::Invalid(format!("the other server could not receive it: {}", why.unwrap_or_default())))
@@ -279,7 +282,7 @@ fn length(view: &TreeView) -> io::Result<Option<i64>> {
     Ok(i64::try_from(length).ok())
 }
 
-/// By how much the owners of files are shifted on disk.
+/// Returns the ID mapping by which file owners are shifted on disk.
 fn shift(view: &TreeView) -> Vec<Shift> {
     let Some(map) = view.shifted() else { return Vec::new() };
     let number = |id: u32| i32::try_from(id).unwrap_or(i32::MAX);
@@ -296,7 +299,7 @@ fn micros(text: &str) -> i64 {
     i64::try_from(at.0).unwrap_or(i64::MAX)
 }
 
-fn of_instance(found: &instance::Snapshot) -> Snapshot {
+fn from_instance_snapshot(found: &instance::Snapshot) -> Snapshot {
     let devices = found.devices.iter();
     Snapshot {
         name: found.name.clone(),
@@ -313,7 +316,7 @@ fn of_instance(found: &instance::Snapshot) -> Snapshot {
     }
 }
 
-fn of_volume(found: &volume::Snapshot) -> Snapshot {
+fn from_volume_snapshot(found: &volume::Snapshot) -> Snapshot {
     let created = Some(micros(&found.created_at).saturating_mul(1000));
     Snapshot { name: found.name.clone(), config: pairs(&found.config), created, ..Snapshot::default() }
 }
@@ -326,9 +329,12 @@ mod tests {
     fn times_are_in_seconds_for_instances_only() {
         let created_at = "2026-01-01T00:00:00Z".to_owned();
         let found = instance::Snapshot { name: "s1".into(), created_at: created_at.clone(), ..Default::default() };
-        assert_eq!((of_instance(&found).created, of_instance(&found).expires), (Some(1_767_225_600), Some(0)));
+        assert_eq!(
+            (from_instance_snapshot(&found).created, from_instance_snapshot(&found).expires),
+            (Some(1_767_225_600), Some(0))
+        );
         let found = volume::Snapshot { name: "s1".into(), created_at, ..Default::default() };
-        assert_eq!(of_volume(&found).created, Some(1_767_225_600_000_000_000));
+        assert_eq!(from_volume_snapshot(&found).created, Some(1_767_225_600_000_000_000));
     }
 
     #[tokio::test]
@@ -336,15 +342,15 @@ mod tests {
         let (mut control, mut target) = crate::protocol::socket::pair();
         header::send(&mut target, &Verdict { success: true, why: None }).await.unwrap();
         let answer = Header { session: Some(Offer::default()), ..Header::default() };
-        supervised(&mut control, &answer, std::future::pending()).await.unwrap();
+        run_until_verdict(&mut control, &answer, std::future::pending()).await.unwrap();
     }
 
     #[test]
     fn a_refusal_has_its_reason() {
         let lxd = Header::default();
         let basalt = Header { session: Some(Offer::default()), ..Header::default() };
-        assert!(judged(&lxd, None).is_ok() && judged(&basalt, None).is_err());
-        assert!(judged(&basalt, Some(Verdict { success: true, why: None })).is_ok());
-        assert!(judged(&lxd, Some(Verdict::failed("disk full"))).unwrap_err().to_string().contains("disk full"));
+        assert!(check_verdict(&lxd, None).is_ok() && check_verdict(&basalt, None).is_err());
+        assert!(check_verdict(&basalt, Some(Verdict { success: true, why: None })).is_ok());
+        assert!(check_verdict(&lxd, Some(Verdict::failed("disk full"))).unwrap_err().to_string().contains("disk full"));
     }
 }

@@ -1,11 +1,11 @@
-//! Guests that other members may take over: they run for as long as this member has a lease.
+//! Self-fencing: guests that other members may take over run only while this member holds a lease.
 //!
 //! ```text
 //!  every second   order to the guard (see `lease::guard`), which kills them in time if this program cannot
-//!                 Guard { on }: from now on, others may take over
-//!  lease is over  the task of each stops its guest; later it starts it again, if the instance is still placed here
+//!                 FailoverCommand::Guard: records that other members may take over
+//!  lease is over  each instance's task stops its guest, and restarts it later if it is still placed here
 //! ```
-//! That also holds for paused guests, which lose what they have in memory, as others do.
+//! Paused guests are stopped as well, and lose their memory like the others.
 
 use std::collections::BTreeSet;
 use std::sync::atomic::Ordering;
@@ -25,10 +25,10 @@ use crate::lease::guard::{Locked, Presence};
 use crate::lease::rules::Permission;
 use crate::state::Guarded;
 
-/// Time between two orders.
+/// Interval between two orders to the guard.
 const TICK: Duration = Duration::from_secs(1);
-/// How long this program has to get a lease if no guard is left from the one before.
-const GRACE: Duration = Duration::from_secs(5);
+/// How long the agent has to obtain a lease if the previous agent's guard is gone.
+const GRACE_PERIOD: Duration = Duration::from_secs(5);
 
 impl Guarded {
     pub fn begin(&self) {
@@ -45,21 +45,21 @@ impl Guarded {
 }
 
 /// Whether another member should and could take over the instance: otherwise, killing its guest would only do harm.
-fn is_wanted(view: &ClusterState, instance: &Instance) -> bool {
+fn is_failover_candidate(view: &ClusterState, instance: &Instance) -> bool {
     let is_deleted = instance.run.intent == Intent::Deleted;
-    // This comes first because it is asked of all instances, and takes far less time than a look at their configuration.
+    // Checked first: this runs for every instance, and is much cheaper than reading the configuration.
     let has_data = view.standbys.contains_key(&instance.id) || view.is_shared_volume(instance.id);
     has_data && !is_deleted && view.wants_failover(instance) && view.automatic_failover_obstacle(instance).is_none()
 }
 
-/// Whether the guest may only run under a lease. On a member that was said to be off, that holds for all.
-fn is_bound(view: &ClusterState, instance: &Instance) -> bool {
-    may_be_taken_over(view, instance) || is_wanted(view, instance)
+/// Whether the guest may run only under a lease. On a member that was declared powered off, this holds for all guests.
+fn needs_lease(view: &ClusterState, instance: &Instance) -> bool {
+    may_be_taken_over(view, instance) || is_failover_candidate(view, instance)
 }
 
 /// Whether the leader takes over the instance when the lease ends.
 fn may_be_taken_over(view: &ClusterState, instance: &Instance) -> bool {
-    instance.is_guarded() || view.is_off(instance)
+    instance.is_guarded() || view.is_owner_fenced(instance)
 }
 
 /// Whether the cluster may rely on a guard that no longer exists. After a clean stop it does not, and the guests run on
@@ -85,8 +85,8 @@ pub async fn run(agent: Arc<dyn Agent>) {
     let mut tick = tokio::time::interval(TICK);
     tick.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
     let mut may_run = false;
-    let mut fault = None;
-    let mut bound = BTreeSet::<InstanceId>::new();
+    let mut last_error = None;
+    let mut leased_guests = BTreeSet::<InstanceId>::new();
     let mut locked = Locked::new();
     let mut seen = None;
     loop {
@@ -97,35 +97,41 @@ pub async fn run(agent: Arc<dyn Agent>) {
         let view = ctx.cluster.view();
         if seen != Some(view.version) {
             seen = Some(view.version);
-            bound = view.assigned_to(ctx.me).filter(|i| is_bound(&view, i)).map(|i| i.id).collect();
-            locked = locked_volumes(&view, &bound);
+            leased_guests = view.assigned_to(ctx.me).filter(|i| needs_lease(&view, i)).map(|i| i.id).collect();
+            locked = locked_volumes(&view, &leased_guests);
         }
         let has_begun = ctx.guarded.has_begun.load(Ordering::SeqCst);
-        if !bound.is_empty() && ctx.leases.killed_at().is_none() && lacks_guard(ctx, &view).await {
-            ctx.leases.assume(GRACE);
+        if !leased_guests.is_empty() && ctx.leases.killed_at().is_none() && lacks_guard(ctx, &view).await {
+            ctx.leases.assume(GRACE_PERIOD);
         }
-        // Before that, an old state may not show them yet.
-        if let Some(killed_at) = ctx.leases.killed_at().filter(|_| has_begun || !bound.is_empty()) {
-            match ctx.guard.notify(killed_at, &bound, &locked).await {
+        // Until the agent has begun its work, a stale view may lack the guests, so no empty order is sent.
+        if let Some(killed_at) = ctx.leases.killed_at()
+            && (has_begun || !leased_guests.is_empty())
+        {
+            match ctx.guard.notify(killed_at, &leased_guests, &locked).await {
                 Ok(()) => {
-                    ctx.guarded.set(bound.clone());
-                    fault = None;
+                    ctx.guarded.set(leased_guests.clone());
+                    last_error = None;
                 }
                 Err(error) => {
                     let error = Some(error.to_string());
-                    if fault != error {
+                    if last_error != error {
                         tracing::error!(error, "cannot guard the instances that other members may take over");
-                        fault = error;
+                        last_error = error;
                     }
                 }
             }
         }
         let may_run_now = matches!(ctx.leases.permission(), Permission::Run(_));
         if std::mem::replace(&mut may_run, may_run_now) != may_run_now {
-            if !may_run_now && !bound.is_empty() {
+            if !may_run_now && !leased_guests.is_empty() {
                 tracing::warn!("no contact with the cluster: stopping the instances that other members may take over");
             }
-            bound.iter().filter(|_| has_begun).for_each(|id| Arc::clone(&agent).wake(*id));
+            if has_begun {
+                for id in &leased_guests {
+                    Arc::clone(&agent).wake(*id);
+                }
+            }
         }
     }
 }
@@ -141,7 +147,7 @@ pub async fn notify(agent: Arc<dyn Agent>) {
             () = tokio::time::sleep(TICK) => {}
         }
         let runs = matches!(ctx.leases.permission(), Permission::Run(_));
-        // With a new lease, guests that had to end are started first, as long as it is known that they are guarded.
+        // After a new lease, skip one tick, so that fenced guests restart while they are still recorded as guarded.
         if !std::mem::replace(&mut ran, runs) || !runs {
             continue;
         }
@@ -150,13 +156,13 @@ pub async fn notify(agent: Arc<dyn Agent>) {
             continue;
         }
         let changes = view.assigned_to(ctx.me).filter_map(|instance| {
-            let on = is_wanted(&view, instance);
+            let on = is_failover_candidate(&view, instance);
             let (_, epoch) = instance.placement.owner()?;
             (on != instance.is_guarded()).then_some((instance.id, epoch, on))
         });
         let changes: Vec<_> = changes.collect();
         reported = changes.is_empty().then_some(view.version);
-        // The guard has to know a guest first.
+        // A guest is recorded as guarded only after the guard has received it.
         for (id, epoch, on) in changes.into_iter().filter(|(id, _, on)| !on || ctx.guarded.contains(*id)) {
             if ctx.supervisor.shutdown().is_cancelled() {
                 // The guard is about to end.
@@ -173,7 +179,7 @@ pub async fn notify(agent: Arc<dyn Agent>) {
 /// Whether a guest may be started now.
 pub fn may_start(ctx: &Context, view: &StateView, instance: &Instance) -> bool {
     match ctx.leases.permission() {
-        _ if !is_bound(view, instance) => true,
+        _ if !needs_lease(view, instance) => true,
         // After a boot, the lease arrives before there is a guard. If the agent hung then, nothing would end the guest.
         Permission::Run(_) if instance.is_guarded() && !ctx.guarded.contains(instance.id) => false,
         Permission::Run(version) => view.version >= version,
@@ -186,15 +192,15 @@ pub fn may_start(ctx: &Context, view: &StateView, instance: &Instance) -> bool {
 pub enum Verdict {
     /// The guest needs no lease.
     Unbound,
-    /// The guest needs the lease, and this member has it.
+    /// The guest needs a lease, and this member holds one.
     Leased,
-    /// The pass ends with this result.
+    /// The guest must not run now. The pass ends with this result.
     Held(Pass),
 }
 
 /// Stops a guest if this member's lease requires it.
 pub async fn hold(ctx: &Context, view: &StateView, instance: &Instance) -> Verdict {
-    if !is_bound(view, instance) {
+    if !needs_lease(view, instance) {
         return Verdict::Unbound;
     }
     let permission = ctx.leases.permission();
@@ -205,7 +211,7 @@ pub async fn hold(ctx: &Context, view: &StateView, instance: &Instance) -> Verdi
         Permission::Run(_) => {
             return Verdict::Held(Pass::Later(StepError::Busy("this member is still catching up".into())));
         }
-        // The task is woken when that changes.
+        // The task is woken when the permission changes.
         Permission::Unknown => return Verdict::Held(Pass::Done),
         Permission::Stop => {
             let left = ctx.leases.killed_at().unwrap_or_default().saturating_sub(host_info::uptime());
@@ -251,11 +257,11 @@ mod tests {
     #[test]
     fn a_guest_ends_with_the_lease_only_if_another_member_could_take_over() {
         let (state, mut web) = protected();
-        assert!(is_bound(&state, &web));
+        assert!(needs_lease(&state, &web));
         let is_bound_after = |change: &dyn Fn(&mut ClusterState)| {
             let mut changed = state.clone();
             change(&mut changed);
-            is_bound(&changed, &web)
+            needs_lease(&changed, &web)
         };
         assert!(!is_bound_after(&|state| {
             state.standbys.remove(&web.id);
@@ -282,10 +288,10 @@ mod tests {
             state.apply(&Command::Warning(late)).unwrap();
         }));
         web.run.intent = Intent::Frozen;
-        assert!(is_bound(&state, &web), "it runs after that");
+        assert!(needs_lease(&state, &web), "it runs after that");
         web.spec.config.clear();
-        assert!(!is_bound(&state, &web));
+        assert!(!needs_lease(&state, &web));
         web.pending.guarded = Some(Epoch(1));
-        assert!(is_bound(&state, &web), "the cluster still relies on it");
+        assert!(needs_lease(&state, &web), "the cluster still relies on it");
     }
 }

@@ -27,9 +27,9 @@ pub async fn root(ctx: &Context, view: &ClusterState, instance: &Instance) -> Re
     }
     let _held = ctx.pools.lock(instance.id).write().await;
     for (pool, store) in ctx.pools.open() {
-        // What a pool fails to report now may be removed a moment later.
+        // A pool error must fail the call: otherwise the caller could remove a volume that was not preserved.
         let Some(found) = store.volumes.find(instance.id.into()).await? else { continue };
-        volume(ctx, view, (&store, &pool), &found).await?;
+        volume(ctx, view, &store, &pool, &found).await?;
     }
     Ok(())
 }
@@ -38,24 +38,28 @@ pub async fn root(ctx: &Context, view: &ClusterState, instance: &Instance) -> Re
 pub async fn volume(
     ctx: &Context,
     view: &ClusterState,
-    (store, pool): (&Store, &PoolName),
+    store: &Store,
+    pool: &PoolName,
     found: &FoundVolume,
 ) -> Result<(), StepError> {
     if !found.complete || !view.was_abandoned(found.id, found.epoch) {
         return Ok(());
     }
-    let Some(lost) = Lost::new(view, found.id, found.epoch) else { return Ok(()) };
+    let Some(lost) = LostVolume::new(view, found.id, found.epoch) else { return Ok(()) };
     let _held = ctx.pools.lock(lost.id).write().await;
     let snapshots = snapshots::selected(view, store, found.id, lost.id).await?;
     store.streams.rename(found.id, snapshots, &NewVolume::custom(lost.id, Epoch(1), lost.content, None)).await?;
     register(ctx, view, store, pool, &lost).await
 }
 
-/// Gives a record to those of this member's `volumes` that were preserved, but have none yet. The next call tries again.
+/// Creates the missing records of preserved `volumes` on this member. The next call retries failures.
 pub async fn resume(ctx: &Context, volumes: &BTreeSet<(VolumeId, PoolName)>) {
     let view = ctx.cluster.view();
     for (id, pool) in volumes {
-        if view.volumes.contains_key(id) || view.may_remove(*id, Epoch::default()) || Lost::find(&view, *id).is_none() {
+        if view.volumes.contains_key(id)
+            || view.may_remove(*id, Epoch::default())
+            || LostVolume::find(&view, *id).is_none()
+        {
             continue;
         }
         let Some(_held) = ctx.pools.lock(*id).try_write() else { continue };
@@ -63,7 +67,7 @@ pub async fn resume(ctx: &Context, volumes: &BTreeSet<(VolumeId, PoolName)>) {
             let fresh = ctx.cluster.linearizable().await.map_err(|error| StepError::NoQuorum(error.to_string()))?;
             let store = ctx.pools.get(pool)?;
             let is_complete = store.volumes.open(*id).await?.is_some();
-            match Lost::find(&fresh, *id) {
+            match LostVolume::find(&fresh, *id) {
                 Some(lost) if is_complete => register(ctx, &fresh, &store, pool, &lost).await,
                 Some(_) | None => Ok(()),
             }
@@ -76,7 +80,7 @@ pub async fn resume(ctx: &Context, volumes: &BTreeSet<(VolumeId, PoolName)>) {
 
 /// A volume that was lost with this member, and has no record as a preserved one.
 #[derive(Debug)]
-struct Lost<'a> {
+struct LostVolume<'a> {
     /// Its id as a preserved volume.
     id: VolumeId,
     original: VolumeId,
@@ -87,13 +91,13 @@ struct Lost<'a> {
     size: Option<u64>,
 }
 
-impl<'a> Lost<'a> {
-    /// `None` if there is nothing to preserve.
+impl<'a> LostVolume<'a> {
+    /// Returns `None` if there is nothing to preserve.
     fn new(view: &'a ClusterState, original: VolumeId, epoch: Epoch) -> Option<Self> {
         let lost = match view.volumes.get(&original) {
-            // The copy of an ISO image lacks nothing.
+            // An ISO image never changes, so its standby copy is complete.
             Some(old) if old.content == Content::Iso => return None,
-            Some(old) => Lost {
+            Some(old) => LostVolume {
                 id: VolumeId::abandoned(scrambled(original), epoch),
                 original,
                 epoch,
@@ -106,19 +110,19 @@ impl<'a> Lost<'a> {
                 let Instance { name, project, spec, .. } = view.instances.get(&InstanceId(original.0))?;
                 let size = layout::root_of(view, project, spec).ok().and_then(|root| root.size);
                 let id = VolumeId::abandoned(original, epoch);
-                Lost { id, original, epoch, name: name.as_str(), project, content: spec.kind.into(), size }
+                LostVolume { id, original, epoch, name: name.as_str(), project, content: spec.kind.into(), size }
             }
         };
         let is_known = view.volumes.contains_key(&lost.id) || view.volume_tombstones.contains_key(&lost.id);
         (!is_known).then_some(lost)
     }
 
-    /// Finds the one that is preserved under this id.
+    /// Finds the lost volume that is preserved under this id.
     fn find(view: &'a ClusterState, id: VolumeId) -> Option<Self> {
         let roots = view.instances.values().map(|instance| (VolumeId::from(instance.id), &instance.pending.abandoned));
         let custom = view.abandoned_volumes.iter().map(|(volume, epochs)| (*volume, epochs));
         let all = roots.chain(custom).flat_map(|(volume, epochs)| epochs.iter().map(move |epoch| (volume, *epoch)));
-        all.filter_map(|(volume, epoch)| Lost::new(view, volume, epoch)).find(|lost| lost.id == id)
+        all.filter_map(|(volume, epoch)| LostVolume::new(view, volume, epoch)).find(|lost| lost.id == id)
     }
 }
 
@@ -128,9 +132,9 @@ async fn register(
     view: &ClusterState,
     store: &Store,
     pool: &PoolName,
-    lost: &Lost<'_>,
+    lost: &LostVolume<'_>,
 ) -> Result<(), StepError> {
-    let Lost { id, original, epoch, name: old, project, content, size } = *lost;
+    let LostVolume { id, original, epoch, name: old, project, content, size } = *lost;
     let member = view.members.get(&ctx.me).map(|member| member.name.to_string()).unwrap_or_default();
     let volume = CustomVolume {
         id,

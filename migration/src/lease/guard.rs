@@ -4,8 +4,8 @@
 //!  agent --one order a second--> guard       until when which guests may run
 //!  next agent --starts--> its own guard      it ends the former one
 //! ```
-//! **Invariant.** The guard asks no engine for anything before it kills: one that does not answer would keep all guests alive,
-//! and looking at the others would interfere with what the agent does to them.
+//! **Invariant.** The guard does not query any engine before it kills. An unresponsive engine would keep all guests
+//! alive, and queries would interfere with the agent's operations.
 //!
 //! **Failure.** If the guard is killed, the agent starts another one within a second. If both are killed, the next agent gives
 //! the guests a few seconds in which it has to get a new lease. An agent that stops cleanly ends its guard, once the cluster
@@ -32,21 +32,21 @@ use tokio::time::{Instant, sleep, timeout};
 /// First argument of the process.
 pub const COMMAND: &str = "guard";
 
-/// Name of the file in the state directory that says which process is the guard.
+/// Name of the file in the state directory that identifies the guard process.
 const RECORD: &str = "guard.json";
-/// What the process says once it has its first order.
+/// The line that the guard prints once it has its first order.
 const READY: &str = "ready\n";
-/// How often the process looks at the time.
+/// How often the guard checks the deadline.
 const TICK: Duration = Duration::from_millis(200);
-/// How long to look for another order before guests are killed.
-const GLANCE: Duration = Duration::from_millis(20);
+/// How long to wait for a newer order before guests are killed.
+const NEWER_ORDER_WAIT: Duration = Duration::from_millis(20);
 /// How long an order may take to arrive.
 const TIMEOUT: Duration = Duration::from_secs(5);
-/// How long one attempt to kill a guest may take, and time between the first ones. Later ones are rarer.
-const ATTEMPT: Duration = Duration::from_secs(5);
-const PAUSE: Duration = Duration::from_secs(1);
-/// How long the process keeps killing guests without an agent: a guest that was starting comes up later.
-const AFTERMATH: Duration = Duration::from_secs(60);
+/// Time limit of one attempt to kill a guest, and the initial interval between attempts, which then grows.
+const KILL_TIMEOUT: Duration = Duration::from_secs(5);
+const KILL_INTERVAL: Duration = Duration::from_secs(1);
+/// How long the guard keeps killing guests after the agent is gone: a guest that was starting may appear late.
+const ORPHAN_KILL_PERIOD: Duration = Duration::from_secs(60);
 
 /// What the process needs to find the guests.
 #[derive(Debug, Clone, Serialize, Deserialize)]
@@ -57,12 +57,12 @@ pub struct Settings {
     pub engine: String,
 }
 
-/// Orders as they arrive, one a line.
+/// The agent's orders, one JSON object per line.
 type Orders = Lines<BufReader<pipe::Receiver>>;
 
 #[derive(Debug, Serialize, Deserialize)]
 struct Order {
-    /// How long the host is up when the guests are killed, in milliseconds.
+    /// Host uptime at which the guests are killed, in milliseconds.
     kill_at: u64,
     guests: BTreeSet<InstanceId>,
     locked: Locked,
@@ -72,7 +72,7 @@ struct Order {
 /// prevent a failover.
 pub(crate) type Locked = BTreeSet<(PoolName, VolumeId)>;
 
-/// The agent's side.
+/// The agent's handle to the guard process.
 #[derive(Debug)]
 pub struct Guard {
     settings: Settings,
@@ -81,20 +81,17 @@ pub struct Guard {
 }
 
 impl Guard {
-    /// Starts nothing yet.
+    /// The process is not started until there is a guest to guard.
     pub fn new(settings: Settings, runner: Arc<dyn CommandRunner>) -> Self {
         Guard { settings, runner, orders: tokio::sync::Mutex::default() }
     }
 
-    /// Returns what has become of the process of this agent or an earlier one.
+    /// Returns the state of the guard process that this agent or an earlier one started.
     pub(crate) async fn presence(&self) -> Presence {
         presence(&self.settings.state_dir).await
     }
 
-    /// Notifies the process when to kill these guests. Starts it if necessary; without guests, it exits.
-    ///
-    /// # Errors
-    /// There is no such process, and none can be started.
+    /// Sends the guard the deadline for these guests, and starts it if necessary. Without guests, the guard exits.
     pub(crate) async fn notify(
         &self,
         kill_at: Duration,
@@ -142,7 +139,7 @@ impl Guard {
     }
 }
 
-/// What has become of the guard process.
+/// State of the guard process.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Presence {
     Alive,
@@ -152,7 +149,7 @@ pub enum Presence {
     Dismissed,
 }
 
-/// Looks for the process of the node with this state directory.
+/// Returns the state of the guard process that belongs to this state directory.
 pub async fn presence(state_dir: &Path) -> Presence {
     let record = state_dir.join(RECORD);
     let found = spawn_blocking("find the guard", move || match read(&record) {
@@ -163,10 +160,7 @@ pub async fn presence(state_dir: &Path) -> Presence {
     found.await.unwrap_or(Presence::Dead)
 }
 
-/// Ends that process, which would kill guests that nobody takes over any more.
-///
-/// # Errors
-/// It cannot be killed, or its record cannot be removed.
+/// Kills the guard process, which would otherwise kill guests that no member takes over any more.
 pub async fn dismiss(state_dir: &Path) -> io::Result<()> {
     let record = state_dir.join(RECORD);
     let ended = spawn_blocking("end the guard", move || {
@@ -181,10 +175,7 @@ fn read(record: &Path) -> Option<Process> {
     serde_json::from_slice(&fs::read(record).ok()?).ok()
 }
 
-/// Runs the process: executes the commands on stdin until there is nothing left to guard.
-///
-/// # Errors
-/// An order cannot be read, or the process cannot leave its record.
+/// Main function of the guard process: executes the orders on stdin until there is nothing left to guard.
 pub async fn watch(state_dir: &Path, drivers: &Drivers) -> io::Result<()> {
     let stdin = io::stdin().as_fd().try_clone_to_owned()?;
     let mut orders = BufReader::new(pipe::Receiver::from_owned_fd(stdin)?).lines();
@@ -198,7 +189,7 @@ pub async fn watch(state_dir: &Path, drivers: &Drivers) -> io::Result<()> {
     let next = record.with_extension("new");
     let written = fs::write(&next, serde_json::to_vec(&me)?).and_then(|()| fs::rename(&next, &record));
     if let Err(error) = written {
-        // It guards all the same. The next agent cannot end it, so it ends by itself.
+        // The guard still works. The next agent cannot kill it, but it exits by itself.
         tracing::error!(%error, "cannot record this process");
     }
     io::stdout().write_all(READY.as_bytes())?;
@@ -206,56 +197,56 @@ pub async fn watch(state_dir: &Path, drivers: &Drivers) -> io::Result<()> {
     execute(order, orders, drivers, state_dir).await
 }
 
-/// Kills the guests of the last order when that says so, until there are none.
+/// Kills the guests of the latest order once its deadline has passed. Returns when no guests are left to guard.
 async fn execute(mut order: Order, mut orders: Orders, drivers: &Drivers, state_dir: &Path) -> io::Result<()> {
-    let mut is_alone = false;
-    // Since when which guests are killed, and when that is due again.
-    let mut over: Option<(Instant, BTreeSet<InstanceId>)> = None;
+    let mut is_orphaned = false;
+    // When the killing of which guests began, and when the next attempt is due.
+    let mut expired: Option<(Instant, BTreeSet<InstanceId>)> = None;
     let mut due = Instant::now();
     while !order.guests.is_empty() {
         tokio::select! {
-            line = orders.next_line(), if !is_alone => match line?.map(|line| serde_json::from_str(&line)) {
+            line = orders.next_line(), if !is_orphaned => match line?.map(|line| serde_json::from_str(&line)) {
                 Some(Ok(next)) => order = next,
                 // An agent that is killed may leave a part of an order.
-                Some(Err(_)) | None => is_alone = true,
+                Some(Err(_)) | None => is_orphaned = true,
             },
             () = sleep(TICK) => {}
         }
         if host_info::uptime().as_millis() < u128::from(order.kill_at) {
-            over = None;
+            expired = None;
             continue;
         }
         // This process may have been stopped for a while: there may be newer orders.
-        if !is_alone
-            && let Ok(Ok(Some(line))) = timeout(GLANCE, orders.next_line()).await
+        if !is_orphaned
+            && let Ok(Ok(Some(line))) = timeout(NEWER_ORDER_WAIT, orders.next_line()).await
             && let Ok(next) = serde_json::from_str(&line)
         {
             order = next;
             continue;
         }
-        let since = match &over {
+        let since = match &expired {
             Some((since, guests)) if *guests == order.guests => *since,
             Some(_) | None => {
                 tracing::warn!("this member's lease has ended: killing the guests that others may take over");
                 due = Instant::now();
-                over = Some((due, order.guests.clone()));
+                expired = Some((due, order.guests.clone()));
                 due
             }
         };
-        if is_alone && since.elapsed() > AFTERMATH {
+        if is_orphaned && since.elapsed() > ORPHAN_KILL_PERIOD {
             break;
         }
         if due <= Instant::now() {
-            kill(drivers, &order.guests, ATTEMPT).await;
+            kill(drivers, &order.guests, KILL_TIMEOUT).await;
             unlock(state_dir, &order.locked).await;
-            due = Instant::now() + (since.elapsed() / 10).clamp(PAUSE, PAUSE * 10);
+            due = Instant::now() + (since.elapsed() / 10).clamp(KILL_INTERVAL, KILL_INTERVAL * 10);
         }
     }
     Ok(())
 }
 
-/// Kills the guests, whether they run or not, and waits for at most `limit`. One that does not die keeps no other one
-/// waiting. Each has a thread of its own, because an engine may block on a state disk that hangs.
+/// Kills the guests concurrently, whether they run or not, and waits for at most `limit`. Each guest gets its own
+/// thread, because an engine may block on a hung state disk.
 async fn kill(drivers: &Drivers, guests: &BTreeSet<InstanceId>, limit: Duration) {
     let all = drivers.all().flat_map(|driver| guests.iter().map(move |id| (Arc::clone(driver), *id)));
     let ends = all.map(|(driver, id)| async move {

@@ -6,10 +6,10 @@
 //!   counts from when it asked <---- Grant --- counts from now
 //!   ends its guests before that is over       takes over once that is over
 //! ```
-//! **Invariant.** When [`Grants::take`] says that a lease has ended, the member has ended its guests, and starts none before it
-//! knows what was decided meanwhile. Nobody compares clocks: both sides measure a time span that begins earlier at the member.
-//! The cluster's state has the longest lease that its leader may grant. A new leader waits for that long before it takes over
-//! anything.
+//! **Invariant.** When [`Grants::take`] reports that a lease has ended, the member has stopped its guests, and starts
+//! none until it has applied the decisions made meanwhile. Clocks are never compared: both sides measure a duration,
+//! which begins earlier on the member. The cluster state records the longest lease that the leader may grant. A new
+//! leader waits that long before any failover.
 //!
 //! **Failure.** If a member is suspended with all its processes, its guests run briefly when it resumes: only a
 //! hardware watchdog prevents that.
@@ -21,34 +21,34 @@ use basalt_model::{NodeId, Version};
 use serde::{Deserialize, Serialize};
 
 /// Longest lease.
-pub const LONGEST: Duration = Duration::from_secs(20);
+pub const MAX_LEASE_LENGTH: Duration = Duration::from_secs(20);
 
 /// Clocks of different hosts run at slightly different rates, and a guest does not terminate instantly.
-const MARGIN: Duration = Duration::from_millis(500);
+const SAFETY_MARGIN: Duration = Duration::from_millis(500);
 
 /// A program that has not run for this long was stalled: it could not have granted the leases that members asked for.
-const STALL: Duration = Duration::from_secs(3);
+const STALL_THRESHOLD: Duration = Duration::from_secs(3);
 
 /// Returns how long leases last in a cluster that declares a member offline after `threshold`.
 pub fn length(threshold: Duration) -> Duration {
-    threshold.min(LONGEST)
+    threshold.min(MAX_LEASE_LENGTH)
 }
 
 /// A lease, as sent to a member.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Grant {
-    /// From the moment at which the member has asked.
+    /// Remaining time, counted from the member's request.
     pub lease_ms: u64,
-    /// How long leases last now. The guests end some time before that, which depends on it.
+    /// The current full length of a lease. It determines how long before the end the guests are stopped.
     pub length_ms: u64,
-    /// The member starts no guest under the lease before it has applied this.
+    /// The member starts no guest under the lease until it has applied this state version.
     pub version: Version,
 }
 
 /// The leader's side. Every member has it, and only the leader grants.
 #[derive(Debug)]
 pub struct Grants {
-    /// As configured, and since when.
+    /// The configured lease length, and when it last changed.
     length: Duration,
     changed: Instant,
     /// When this program was last seen to run.
@@ -64,7 +64,7 @@ struct Term {
     resumed: Instant,
     /// Longest lease that a former leader may have granted.
     former: Duration,
-    /// Longest lease that this one may grant: the next leader waits for it.
+    /// Longest lease that this leader may grant. The next leader waits that long.
     recorded: Duration,
     version: Version,
     members: BTreeMap<NodeId, Granted>,
@@ -79,50 +79,55 @@ struct Granted {
 
 impl Grants {
     pub fn new(now: Instant) -> Self {
-        Grants { length: LONGEST, changed: now, running: None, term: None }
+        Grants { length: MAX_LEASE_LENGTH, changed: now, running: None, term: None }
     }
 
-    /// Takes over the length of leases from the configuration.
+    /// Updates the lease length from the configuration.
     pub fn follow(&mut self, length: Duration, now: Instant) {
         if length != self.length {
-            (self.length, self.changed) = (length, now);
+            self.length = length;
+            self.changed = now;
         }
     }
 
-    /// Records that this program runs; due every second. After a stall, healthy members get a whole lease of time to ask
-    /// again, as they do from a new leader.
+    /// Records that the agent is running; call it every second. After a stall, healthy members get a full lease length
+    /// to renew, as they do from a new leader.
     pub fn note_running(&mut self, now: Instant) {
         if self.was_stalled(now)
-            && let Some(held) = &mut self.term
+            && let Some(current_term) = &mut self.term
         {
-            held.resumed = now;
+            current_term.resumed = now;
         }
         self.running = Some(now);
     }
 
     fn was_stalled(&self, now: Instant) -> bool {
-        self.running.is_some_and(|running| now > running + STALL)
+        self.running.is_some_and(|running| now > running + STALL_THRESHOLD)
     }
 
     /// Returns the maximum lease that the leader of `term` must record before it continues, if that has changed. A
     /// shorter one is due once all longer ones have expired.
     pub fn due(&mut self, term: u64, now: Instant) -> Option<Duration> {
-        let Some(held) = self.term.as_mut().filter(|held| held.number == term) else { return Some(self.length) };
-        let ended = (held.since + held.former).max(self.changed + held.recorded) + MARGIN;
-        let is_due = self.length > held.recorded || self.length < held.recorded && now > ended;
+        let Some(current_term) = self.term.as_mut().filter(|current_term| current_term.number == term) else {
+            return Some(self.length);
+        };
+        let ended =
+            (current_term.since + current_term.former).max(self.changed + current_term.recorded) + SAFETY_MARGIN;
+        let is_due = self.length > current_term.recorded || self.length < current_term.recorded && now > ended;
         if is_due {
-            // A shorter one may be recorded even if the leader never learns that.
-            held.recorded = held.recorded.min(self.length);
+            // The shorter length may be committed even if the leader never learns of it.
+            current_term.recorded = current_term.recorded.min(self.length);
         }
         is_due.then_some(self.length)
     }
 
     /// Starts or continues granting leases of at most `recorded`: all decisions of earlier rounds are known or refused.
     pub fn begin(&mut self, term: u64, recorded: Duration, version: Version, now: Instant) {
-        match self.term.as_mut().filter(|held| held.number == term) {
-            Some(held) => {
-                (held.recorded, held.version) = (recorded, held.version.max(version));
-                held.members.values_mut().for_each(|member| member.closed = false);
+        match self.term.as_mut().filter(|current_term| current_term.number == term) {
+            Some(current_term) => {
+                current_term.recorded = recorded;
+                current_term.version = current_term.version.max(version);
+                current_term.members.values_mut().for_each(|member| member.closed = false);
             }
             None => {
                 let former = recorded;
@@ -132,23 +137,23 @@ impl Grants {
         }
     }
 
-    /// This member does not lead any more.
+    /// Stops granting leases, because this member is no longer the leader.
     pub fn end(&mut self) {
         self.term = None;
     }
 
     /// Grants a lease, as the leader of `term` that a quorum has confirmed `age` ago.
     pub fn grant(&mut self, node: NodeId, term: u64, age: Duration, now: Instant) -> Option<Grant> {
-        let held = self.term.as_mut().filter(|held| held.number == term)?;
-        let length = self.length.min(held.recorded);
+        let current_term = self.term.as_mut().filter(|current_term| current_term.number == term)?;
+        let length = self.length.min(current_term.recorded);
         let left = length.checked_sub(age)?;
-        let member = held.members.entry(node).or_insert(Granted { until: now, closed: false });
+        let member = current_term.members.entry(node).or_insert(Granted { until: now, closed: false });
         if member.closed {
             return None;
         }
         member.until = member.until.max(now + left);
         let [lease_ms, length_ms] = [left, length].map(millis);
-        Some(Grant { lease_ms, length_ms, version: held.version })
+        Some(Grant { lease_ms, length_ms, version: current_term.version })
     }
 
     /// Whether the member's last lease has ended. It may get another one at any time: decisions need [`Grants::take`].
@@ -156,32 +161,34 @@ impl Grants {
         if self.was_stalled(now) {
             return false;
         }
-        self.term.as_ref().is_some_and(|held| {
-            let former = (held.since + held.former).max(held.resumed + self.length.min(held.recorded));
-            now > held.members.get(&node).map_or(former, |member| member.until.max(former)) + MARGIN
+        self.term.as_ref().is_some_and(|current_term| {
+            let former = (current_term.since + current_term.former)
+                .max(current_term.resumed + self.length.min(current_term.recorded));
+            now > current_term.members.get(&node).map_or(former, |member| member.until.max(former)) + SAFETY_MARGIN
         })
     }
 
-    /// Whether the member's last lease has ended. It gets no other one until [`Grants::allow`].
+    /// Whether the member's last lease has ended. If so, it gets no new lease until [`Grants::allow`].
     pub fn take(&mut self, node: NodeId, now: Instant) -> bool {
         let has_ended = self.has_ended(node, now);
-        if let Some(held) = self.term.as_mut().filter(|_| has_ended) {
-            held.members.entry(node).or_insert(Granted { until: held.since, closed: true }).closed = true;
+        if has_ended && let Some(current_term) = &mut self.term {
+            current_term.members.entry(node).or_insert(Granted { until: current_term.since, closed: true }).closed =
+                true;
         }
         has_ended
     }
 
-    /// The member may have a lease again: what was decided about its instances is part of `version`.
+    /// Allows leases for the member again. `version` includes the decisions about its instances.
     pub fn allow(&mut self, node: NodeId, version: Version) {
-        let Some(held) = &mut self.term else { return };
-        held.version = held.version.max(version);
-        if let Some(member) = held.members.get_mut(&node) {
+        let Some(current_term) = &mut self.term else { return };
+        current_term.version = current_term.version.max(version);
+        if let Some(member) = current_term.members.get_mut(&node) {
             member.closed = false;
         }
     }
 }
 
-/// A lease is never longer than what it is written as.
+/// Converts to milliseconds, rounding down so that a lease never becomes longer.
 fn millis(time: Duration) -> u64 {
     u64::try_from(time.as_millis()).unwrap_or(0)
 }
@@ -191,11 +198,11 @@ fn millis(time: Duration) -> u64 {
 pub enum Permission {
     /// Unknown: this program has just started. Running guests keep running, and none is started.
     Unknown,
-    /// They run, and may be started by a member that has applied this.
+    /// Guests may run, and may be started once the member has applied this state version.
     Run(Version),
-    /// They are stopped now, as there is little time left.
+    /// Guests are shut down now, because the lease is about to end.
     Stop,
-    /// They are killed.
+    /// Guests are killed.
     Kill,
 }
 
@@ -208,14 +215,14 @@ pub struct Lease {
 }
 
 impl Lease {
-    /// Takes over a lease that the member has asked for at `asked`.
+    /// Applies a grant that the member requested at uptime `asked`.
     pub fn renew(&mut self, grant: Grant, asked: Duration) {
         let until = asked + Duration::from_millis(grant.lease_ms);
         let length = Duration::from_millis(grant.length_ms);
         *self = Lease { until: self.until.max(Some(until)), length, version: grant.version };
     }
 
-    /// When guests have to be dead, if that is known.
+    /// Returns the uptime at which guests must be dead, if it is known.
     pub fn killed_at(&self) -> Option<Duration> {
         self.until.map(|until| until.saturating_sub(self.length / 10))
     }
@@ -255,10 +262,10 @@ mod tests {
         let granted = grants.grant(NODE, 1, SECOND, now + LENGTH).unwrap();
         assert_eq!(granted, Grant { lease_ms: 9000, length_ms: 10_000, version: Version(7) });
         let end = now + LENGTH + Duration::from_secs(9);
-        assert!(!grants.take(NODE, end + MARGIN));
+        assert!(!grants.take(NODE, end + SAFETY_MARGIN));
         assert!(grants.grant(NODE, 1, LENGTH * 2, end).is_none(), "nobody has confirmed this leader");
         assert!(grants.grant(NODE, 2, Duration::ZERO, end).is_none(), "it has not begun in that term");
-        assert!(grants.take(NODE, end + MARGIN + SECOND));
+        assert!(grants.take(NODE, end + SAFETY_MARGIN + SECOND));
         assert!(grants.grant(NODE, 1, Duration::ZERO, end + LENGTH).is_none(), "its instances are being taken over");
         grants.allow(NODE, Version(9));
         let granted = grants.grant(NODE, 1, Duration::ZERO, end + LENGTH).unwrap();

@@ -3,17 +3,17 @@
 //! ```text
 //!  everything --> changes since then --> changes since then ... --> the guest stops --> the last changes
 //! ```
-//! Each copy is a round. What a guest writes during one is left for the next, so rounds get shorter until they only take
-//! the time that it takes to look for changes, or that the guest needs to write as much again.
+//! Each copy is a round. Data written during one round is copied in the next, so rounds get shorter until they are
+//! bounded by the time to scan for changes, or by the guest's write rate.
 
 use std::time::Duration;
 
-/// Rounds after which a copy that still shrinks is as short as it needs to be. With a budget, there may be twice as many.
-const MOST: usize = 12;
-/// A round that takes at least this part of the one before has not become shorter.
-const SHRINKS: f64 = 0.8;
-/// Rounds that are made in the hope for a quieter guest if the budget is not met.
-const TIMEOUT: usize = 4;
+/// Maximum number of rounds, even if they are still getting shorter. With a budget, twice as many are allowed.
+const MAX_ROUNDS: usize = 12;
+/// A round counts as shorter only if it takes less than this fraction of the previous one.
+const SHRINK_RATIO: f64 = 0.8;
+/// If the budget is not met, the move is refused after this many consecutive rounds that did not get shorter.
+const MAX_STUCK_ROUNDS: usize = 4;
 
 /// The rounds of one move.
 #[derive(Debug, Clone)]
@@ -27,11 +27,11 @@ pub(crate) struct Rounds {
 /// What follows a round.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Next {
-    /// Another one.
+    /// Another round.
     Round,
     /// The guest can be stopped: the last changes take about as long as the last round.
     Stop,
-    /// The last changes would take about so long, which is more than the budget.
+    /// The move is refused: the last changes would take about this long, which exceeds the budget.
     Refuse(Duration),
 }
 
@@ -41,7 +41,7 @@ impl Rounds {
         Rounds { budget, done: Vec::new(), stuck: 0 }
     }
 
-    /// Decides what follows a round that took so long.
+    /// Decides what follows a round of this duration.
     pub(crate) fn next(&mut self, took: Duration) -> Next {
         // The first round copies everything, so it gives no information about the changes.
         let before = self.done.get(1..).and_then(<[Duration]>::last).copied();
@@ -49,13 +49,13 @@ impl Rounds {
         if self.done.len() == 1 {
             return Next::Round;
         }
-        let shrinks = before.is_none_or(|before| took < before.mul_f64(SHRINKS));
+        let shrinks = before.is_none_or(|before| took < before.mul_f64(SHRINK_RATIO));
         self.stuck = if shrinks { 0 } else { self.stuck + 1 };
         match self.budget {
             Some(budget) if took <= budget => Next::Stop,
-            Some(_) if self.stuck >= TIMEOUT || self.done.len() >= 2 * MOST => Next::Refuse(took),
+            Some(_) if self.stuck >= MAX_STUCK_ROUNDS || self.done.len() >= 2 * MAX_ROUNDS => Next::Refuse(took),
             Some(_) => Next::Round,
-            None if self.stuck > 0 || self.done.len() >= MOST => Next::Stop,
+            None if self.stuck > 0 || self.done.len() >= MAX_ROUNDS => Next::Stop,
             None => Next::Round,
         }
     }

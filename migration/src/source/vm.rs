@@ -25,21 +25,21 @@ use basalt_step::user_error::recorded;
 use basalt_storage::Progress;
 use tokio::time::timeout;
 
-use crate::context::{Agent, Context, over};
+use crate::context::{Agent, Context, until_move_ends};
 use crate::precopy::Copying;
 use crate::state::Connected;
 use crate::vm_transport::{Channels, Line, OutgoingId, written_volumes};
 
 /// Delay between attempts to reach the cluster.
-const AGAIN: Duration = Duration::from_millis(200);
-/// How long a VM may be paused while the rest of it is sent, besides what its user allows.
-const LONGEST: Duration = Duration::from_secs(60);
-/// What the changes of a disk may take on which hardly anything has changed, on a busy host.
-const LEAST: Duration = Duration::from_millis(200);
-/// Time between two copies of these changes while the memory is sent.
-const BREAK: Duration = Duration::from_millis(200);
+const RETRY_INTERVAL: Duration = Duration::from_millis(200);
+/// How long the VM may be paused while its remaining state is sent, in addition to the user's downtime budget.
+const CUTOVER_TIMEOUT: Duration = Duration::from_secs(60);
+/// Minimum time allowed for the last disk changes: on a busy host, even a nearly unchanged disk takes this long.
+const MIN_DISK_BUDGET: Duration = Duration::from_millis(200);
+/// Interval between two copies of the disk changes while the memory is sent.
+const DISK_ROUND_INTERVAL: Duration = Duration::from_millis(200);
 /// Attempts to resume a VM. Its engine may be busy, and nothing else would resume it.
-const ATTEMPTS: usize = 5;
+const RESUME_ATTEMPTS: usize = 5;
 
 /// Returns the channels that the target has chosen, once it has connected the memory.
 fn channels(connected: &Connected) -> Option<Channels> {
@@ -58,7 +58,7 @@ fn lines(mut connected: Connected, copies_root: bool, volumes: Vec<String>) -> O
 }
 
 /// Finds a VM of this member that is being moved while it runs.
-fn leaving(view: &StateView, ctx: &Context, migration_id: OutgoingId) -> Result<(Instance, Move), StepError> {
+fn outgoing_move(view: &StateView, ctx: &Context, migration_id: OutgoingId) -> Result<(Instance, Move), StepError> {
     let instance = view.instances.get(&migration_id.id);
     let moving = instance.and_then(|instance| instance.placement.moving());
     match instance
@@ -80,7 +80,7 @@ fn driver<'a>(ctx: &'a Context, instance: &Instance) -> Result<&'a Arc<dyn Insta
 pub async fn describe(ctx: &Context, migration_id: OutgoingId) -> Result<String, StepError> {
     // This replica may not show the move yet.
     let view = ctx.cluster.linearizable().await.map_err(|e| StepError::NoQuorum(e.to_string()))?;
-    let (instance, _) = leaving(&view, ctx, migration_id)?;
+    let (instance, _) = outgoing_move(&view, ctx, migration_id)?;
     // The target is about to read the engine's files from the pool.
     ctx.pools.flush(&view, &instance).await?;
     let engine = driver(ctx, &instance)?.migratable().ok_or("its engine does not support live migration")?;
@@ -94,7 +94,7 @@ pub async fn describe(ctx: &Context, migration_id: OutgoingId) -> Result<String,
 pub async fn hardware(agent: &dyn Agent, migration_id: OutgoingId) -> Result<Option<String>, StepError> {
     let ctx = agent.migration();
     let view = ctx.cluster.linearizable().await.map_err(|e| StepError::NoQuorum(e.to_string()))?;
-    let (instance, _) = leaving(&view, ctx, migration_id)?;
+    let (instance, _) = outgoing_move(&view, ctx, migration_id)?;
     let Some(engine) = ctx.drivers.hardware(&instance) else { return Ok(None) };
     let state = agent.vm_state_directory(&view, &instance).await?;
     let version = HARDWARE_VERSION.of(&view.expanded_config(&instance.project, &instance.spec));
@@ -102,14 +102,14 @@ pub async fn hardware(agent: &dyn Agent, migration_id: OutgoingId) -> Result<Opt
 }
 
 /// Accepts a connection from the target's engine. The VM is sent once all are established.
-pub fn depart(agent: Arc<dyn Agent>, migration_id: OutgoingId, line: Line, stream: Box<dyn ByteStream>) {
+pub fn accept_connection(agent: Arc<dyn Agent>, migration_id: OutgoingId, line: Line, stream: Box<dyn ByteStream>) {
     let ctx = agent.migration();
     let lines = {
         let mut waiting = ctx.outgoing_migrations.0.lock().unwrap_or_else(PoisonError::into_inner);
         // Migrations that have ended will never get their remaining connections.
         let view = ctx.cluster.view();
-        waiting.retain(|held, _| *held == migration_id || leaving(&view, ctx, *held).is_ok());
-        let found = leaving(&view, ctx, migration_id);
+        waiting.retain(|held, _| *held == migration_id || outgoing_move(&view, ctx, *held).is_ok());
+        let found = outgoing_move(&view, ctx, migration_id);
         let copies_root = !found.as_ref().is_ok_and(|(instance, moving)| view.shares_root(instance, moving));
         let volumes = found.map(|(instance, moving)| written_volumes(&view, &instance, &moving)).unwrap_or_default();
         let connected = waiting.entry(migration_id).or_default();
@@ -127,13 +127,13 @@ pub fn depart(agent: Arc<dyn Agent>, migration_id: OutgoingId, line: Line, strea
 /// Sends the VM and records the outcome.
 async fn run(agent: Arc<dyn Agent>, migration_id: OutgoingId, lines: Lines) {
     let ctx = agent.migration();
-    // Its own task leaves it alone meanwhile: it would report that somebody has paused the VM.
+    // The lock makes the instance's own task skip the VM, so that the pause is not reported.
     let lock = ctx.paused.lock(migration_id.id).await;
     let sent = tokio::select! {
         sent = send(ctx, migration_id, lines) => sent,
-        () = over(ctx, migration_id.id, migration_id.target_epoch) => Err(Unsent::Over),
+        () = until_move_ends(ctx, migration_id.id, migration_id.target_epoch) => Err(SendError::Over),
         () = ctx.supervisor.shutdown().cancelled() => {
-            Err(Unsent::Failed("the agent of the source member was stopped".into()))
+            Err(SendError::Failed("the agent of the source member was stopped".into()))
         }
     };
     let sent = match sent {
@@ -142,13 +142,13 @@ async fn run(agent: Arc<dyn Agent>, migration_id: OutgoingId, lines: Lines) {
     };
     match sent {
         Ok(()) => {}
-        // Another member may have it already.
-        Err(Unsent::Over) => stay_if_here(ctx, migration_id).await,
-        Err(Unsent::Failed(why)) => {
+        // Another member may own the VM already.
+        Err(SendError::Over) => resume_if_aborted(ctx, migration_id).await,
+        Err(SendError::Failed(why)) => {
             tracing::warn!(instance = %migration_id.id, %why, "live migration failed; the VM stays here");
             ctx.metrics.failures.inc();
             let why = why.to_string();
-            // Immediately: the target only sees that the connection has closed, and would report no more than that.
+            // Abort at once: the target only sees a closed connection, and would record a less specific reason.
             tokio::join!(stay(ctx, migration_id.id), abort(ctx, migration_id, &why));
         }
     }
@@ -156,38 +156,40 @@ async fn run(agent: Arc<dyn Agent>, migration_id: OutgoingId, lines: Lines) {
     Arc::clone(&agent).wake(migration_id.id);
 }
 
-/// Why a VM was not sent.
-enum Unsent {
-    /// The cluster does not know that it was sent, and never will: it may resume here.
+/// Why the sending of a VM did not complete.
+enum SendError {
+    /// The VM was never reported as sent, so it may resume here.
     Failed(StepError),
-    /// The move has ended.
+    /// The move was committed or aborted by another party.
     Over,
 }
 
-impl<E: Into<StepError>> From<E> for Unsent {
+impl<E: Into<StepError>> From<E> for SendError {
     fn from(why: E) -> Self {
-        Unsent::Failed(why.into())
+        SendError::Failed(why.into())
     }
 }
 
 /// Sends the VM. After an error, it may resume here.
-async fn send(ctx: &Context, migration_id: OutgoingId, lines: Lines) -> Result<(), Unsent> {
-    // Late connections of a move that is over, or has gone on without them, say nothing about where the VM may run.
-    let Ok((instance, moving)) = leaving(&ctx.cluster.view(), ctx, migration_id) else { return Err(Unsent::Over) };
+async fn send(ctx: &Context, migration_id: OutgoingId, lines: Lines) -> Result<(), SendError> {
+    // Connections that arrive after the move has ended or advanced must not decide where the VM may run.
+    let Ok((instance, moving)) = outgoing_move(&ctx.cluster.view(), ctx, migration_id) else {
+        return Err(SendError::Over);
+    };
     if moving.stage() != Some(LiveStage::Copying) {
-        return Err(Unsent::Over);
+        return Err(SendError::Over);
     }
     let pause = moving.live.and_then(|live| live.budget_ms).map(Duration::from_millis);
-    let allowed = pause.map(|pause| pause.max(LEAST));
+    let allowed = pause.map(|pause| pause.max(MIN_DISK_BUDGET));
     let engine = driver(ctx, &instance)?.migratable().ok_or("its engine does not support live migration")?;
     let vm = engine.send(instance.id, lines, pause).await?;
     let copying = Copying::begin(ctx, instance.id.into(), allowed);
     let rate = rate(&ctx.cluster.view(), &instance, &moving);
-    approach(ctx, instance.id, &*vm, copying, rate).await?;
+    precopy_until_paused(ctx, instance.id, &*vm, copying, rate).await?;
     ctx.cluster.propose(advance(migration_id, LiveStage::Paused)).await?;
     let late = || StepError::PeerGone("the target member did not receive the remaining data in time".into());
-    // Once for its memory, and once for its disk.
-    let longest = LONGEST.saturating_add(pause.unwrap_or_default().saturating_mul(2));
+    // The budget counts twice: for the memory and for the disk.
+    let longest = CUTOVER_TIMEOUT.saturating_add(pause.unwrap_or_default().saturating_mul(2));
     timeout(longest, finish(&*vm, allowed)).await.map_err(|_| late())??;
     Ok(())
 }
@@ -206,15 +208,15 @@ async fn copy(vm: &dyn Sending, rate: Option<u64>) -> Result<Duration, StepError
     Ok(begun.elapsed())
 }
 
-/// Sends the VM until little of it is left, and it is paused.
-async fn approach(
+/// Precopies the disk and the memory until the engine pauses the VM for the cutover.
+async fn precopy_until_paused(
     ctx: &Context,
     id: InstanceId,
     vm: &dyn Sending,
     mut copying: Copying<'_>,
     rate: Option<u64>,
 ) -> Result<(), StepError> {
-    while !copying.is_enough(copy(vm, rate).await?)? {}
+    while !copying.is_ready_for_cutover(copy(vm, rate).await?)? {}
     vm.begin_memory().await?;
     let progress = Progress::new();
     let _shown = ctx.pools.transfers.show(id.into(), &progress);
@@ -226,11 +228,11 @@ async fn approach(
     let mut paused = vm.paused(&report);
     loop {
         let again = async {
-            tokio::time::sleep(BREAK).await;
+            tokio::time::sleep(DISK_ROUND_INTERVAL).await;
             copy(vm, rate).await
         };
         tokio::select! {
-            // What a round has not copied by then belongs to the last changes.
+            // Data that an unfinished round has not copied is part of the last changes.
             paused = &mut paused => return Ok(paused?),
             took = again => copying.add(took?),
         }
@@ -241,13 +243,13 @@ async fn approach(
 async fn finish(vm: &dyn Sending, allowed: Option<Duration>) -> Result<(), StepError> {
     let last = vm.copy_changes(None);
     match allowed {
-        Some(allowed) => timeout(allowed, last).await.map_err(|_| too_much(allowed))??,
+        Some(allowed) => timeout(allowed, last).await.map_err(|_| budget_exceeded(allowed))??,
         None => last.await?,
     }
     Ok(vm.finish().await?)
 }
 
-fn too_much(allowed: Duration) -> StepError {
+fn budget_exceeded(allowed: Duration) -> StepError {
     StepError::Refused(format!(
         "it has since written so much to its disk that it would be paused for more than {} ms: allow more, or \
          move it when it writes less",
@@ -257,16 +259,16 @@ fn too_much(allowed: Duration) -> StepError {
 
 /// Reports to the cluster that the VM was sent. From the first attempt on, the target may be allowed to run it: until
 /// the outcome is known, it is paused on both members.
-async fn confirm(ctx: &Context, migration_id: OutgoingId) -> Result<(), Unsent> {
+async fn confirm(ctx: &Context, migration_id: OutgoingId) -> Result<(), SendError> {
     loop {
         match ctx.cluster.propose(advance(migration_id, LiveStage::Sent)).await {
             Ok(_) => return Ok(()),
-            Err(ProposeError::Rejected(_)) => return Err(Unsent::Over),
-            // The next agent has the move aborted, if that is still possible: see `outgoing`.
+            Err(ProposeError::Rejected(_)) => return Err(SendError::Over),
+            // The next agent has the move aborted, if that is still possible: see `source::pass`.
             Err(_) if ctx.supervisor.shutdown().is_cancelled() => return Ok(()),
             Err(error) => tracing::warn!(instance = %migration_id.id, %error, "waiting for a quorum to finish a move"),
         }
-        tokio::time::sleep(AGAIN).await;
+        tokio::time::sleep(RETRY_INTERVAL).await;
     }
 }
 
@@ -281,7 +283,7 @@ async fn stay(ctx: &Context, id: InstanceId) {
     let driver = instance.and_then(|instance| ctx.drivers.of(instance));
     let Some(engine) = driver.and_then(|driver| driver.migratable()) else { return };
     let is_paused = instance.is_some_and(|instance| instance.run.intent == Intent::Frozen);
-    for _ in 0..ATTEMPTS {
+    for _ in 0..RESUME_ATTEMPTS {
         let stayed = if is_paused { engine.stay_paused(id).await } else { engine.stay(id).await };
         match stayed {
             Ok(()) | Err(basalt_driver::Error::NotRunning { .. } | basalt_driver::Error::NotFound { .. }) => return,
@@ -289,28 +291,28 @@ async fn stay(ctx: &Context, id: InstanceId) {
                 tracing::error!(instance = %id, %error, "cannot resume the VM after a failed live migration");
             }
         }
-        tokio::time::sleep(AGAIN).await;
+        tokio::time::sleep(RETRY_INTERVAL).await;
     }
 }
 
 /// Resumes a VM here if its migration was aborted.
-async fn stay_if_here(ctx: &Context, migration_id: OutgoingId) {
+async fn resume_if_aborted(ctx: &Context, migration_id: OutgoingId) {
     let view = loop {
         match ctx.cluster.linearizable().await {
             Ok(view) => break view,
             Err(_) if ctx.supervisor.shutdown().is_cancelled() => return,
-            Err(_) => tokio::time::sleep(AGAIN).await,
+            Err(_) => tokio::time::sleep(RETRY_INTERVAL).await,
         }
     };
     // A later move may have sent the VM already.
-    let tended = view.instances.get(&migration_id.id).filter(|instance| instance.placement.is_tended());
+    let tended = view.instances.get(&migration_id.id).filter(|instance| instance.placement.is_supervised());
     let owner = tended.and_then(|instance| instance.placement.owner());
     if owner.is_some_and(|(owner, epoch)| owner == ctx.me && epoch < migration_id.target_epoch) {
         stay(ctx, migration_id.id).await;
     }
 }
 
-/// Has a move aborted that did not get far enough.
+/// Proposes to abort a move, and retries until the cluster has decided.
 pub(super) async fn abort(ctx: &Context, migration_id: OutgoingId, why: &str) {
     let OutgoingId { id, target_epoch } = migration_id;
     loop {
@@ -318,9 +320,9 @@ pub(super) async fn abort(ctx: &Context, migration_id: OutgoingId, why: &str) {
         let abort = InstanceCommand::AbortMove { id, target_epoch, reason };
         match ctx.cluster.propose(Command::Instance(abort)).await {
             Ok(_) | Err(ProposeError::Rejected(_)) => return,
-            // The next agent does it: see `outgoing`.
+            // The next agent aborts the move: see `source::pass`.
             Err(_) if ctx.supervisor.shutdown().is_cancelled() => return,
-            Err(_) => tokio::time::sleep(AGAIN).await,
+            Err(_) => tokio::time::sleep(RETRY_INTERVAL).await,
         }
     }
 }
@@ -331,7 +333,7 @@ pub async fn resume_all(ctx: &Context, view: &StateView) {
     let runs = |instance: &&Instance| {
         instance.spec.kind == Kind::VirtualMachine
             && instance.placement.owner().is_some_and(|(owner, _)| owner == ctx.me)
-            && instance.placement.is_tended()
+            && instance.placement.is_supervised()
             && matches!(
                 (instance.run.intent, instance.phase()),
                 (Intent::Running, Some(Phase::Running)) | (Intent::Frozen, Some(Phase::Frozen))

@@ -11,13 +11,13 @@ use crate::context::Agent;
 use crate::pause::PreparedSnapshots;
 
 /// How long some volumes stay locked during the wait for the others.
-const LOCKING: Duration = Duration::from_secs(60);
+const LOCK_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Takes the requested states. Must not be cancelled: the guests would stay paused.
 pub async fn capture(agent: &Arc<dyn Agent>, request: &RoundRequest) -> Result<(), StepError> {
     let ctx = agent.migration();
     // Readers such as backups may hold the volumes for hours, so they are not excluded.
-    let prepared = tokio::time::timeout(LOCKING, prepare(&ctx.transfers, request)).await;
+    let prepared = tokio::time::timeout(LOCK_TIMEOUT, prepare(&ctx.transfers, request)).await;
     let (stores, _held) = prepared.map_err(|_| StepError::Busy("one of the volumes is busy".into()))??;
     let view = ctx.cluster.linearizable().await.map_err(|error| StepError::NoQuorum(error.to_string()))?;
     let found =

@@ -1,7 +1,7 @@
-//! Whether a round can reach the owner of its volumes. One that cannot holds no slot, and its wait does not count as time
-//! of the transfer.
+//! Tracks whether a round can reach the owner of its volumes. A round that cannot holds no slot, and its wait does not
+//! count as transfer time.
 //!
-//! The owner's health in the state does not tell: it changes late, and not at all without a leader.
+//! The owner's health in the cluster state is unsuitable for this: it changes late, and not at all without a leader.
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
@@ -27,7 +27,7 @@ pub(super) struct Contact {
 struct Outages {
     /// Start of the present outage.
     since: Option<Instant>,
-    /// Length of those that have ended.
+    /// Total length of the earlier outages.
     total: Duration,
 }
 

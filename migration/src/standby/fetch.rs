@@ -1,4 +1,4 @@
-//! How the next state of a copy comes.
+//! Chooses how the next state of a standby copy is transferred.
 //!
 //! ```text
 //!  ZFS     changes since the last state --do not fit--> everything, beside the copy --does not fit--> files are compared
@@ -20,51 +20,53 @@ use basalt_storage::{ErrorKind, FoundVolume, NewVolume, Progress, Store};
 use basalt_transfer::volume::{self, Source};
 use basalt_transfer::{Error, StreamFormat};
 
-use super::rewind::noted;
+use super::rewind::with_rewind_recorder;
 use crate::context::Context;
 
-/// The last bits of a copy's epoch count how often everything was sent again.
-const AGAIN: u64 = 0xff;
-/// Time between a stream that did not fit and the next attempt.
-const PAUSE: Duration = Duration::from_secs(1);
+/// Mask of the low bits of a copy's epoch, which count the full resends.
+const RESEND_MASK: u64 = 0xff;
+/// Delay after an incompatible stream before the next attempt.
+const RETRY_DELAY: Duration = Duration::from_secs(1);
 
-/// Whether two epochs of a copy differ only in that.
+/// Whether two epochs of a copy differ only in their count of full resends.
 pub(super) fn is_same_history(one: Epoch, other: Epoch) -> bool {
-    one.0 | AGAIN == other.0 | AGAIN
+    one.0 | RESEND_MASK == other.0 | RESEND_MASK
 }
 
-/// A state on its way.
+/// An incoming state of a standby copy.
 #[derive(Debug)]
 pub(super) struct Receiving<'a> {
     pub(super) source: &'a Source,
     pub(super) place: (&'a Store, &'a PoolName),
     /// The copy, with the epoch that it has or gets.
     pub(super) to: &'a NewVolume,
-    /// The copy that this state follows.
+    /// The existing copy that this state updates.
     pub(super) found: Option<&'a FoundVolume>,
-    /// The snapshots that it should have.
+    /// The snapshots that the copy should have afterwards.
     pub(super) snapshots: &'a BTreeSet<SnapshotId>,
 }
 
 /// Returns the epochs for which ZFS streams are tried, in order, and whether they refresh the copy. An incremental
 /// transfer is tried twice: ZFS does not distinguish an incompatible stream from a transient error.
-fn streams(found: Option<Epoch>, to: Epoch, again: bool) -> Vec<(Epoch, bool)> {
+fn streams(found: Option<Epoch>, to: Epoch, may_resend: bool) -> Vec<(Epoch, bool)> {
     let mut streams = vec![(found.unwrap_or(to), found.is_some()); 2];
-    streams.extend(found.filter(|found| again && found.0 & AGAIN != AGAIN).map(|found| (found.next(), false)));
+    streams.extend(
+        found.filter(|found| may_resend && found.0 & RESEND_MASK != RESEND_MASK).map(|found| (found.next(), false)),
+    );
     streams
 }
 
-/// What has come as streams.
+/// What was received as ZFS streams.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Sent {
-    /// What the copy was missing.
+    /// The changes that the copy was missing.
     Changes,
-    /// A copy that takes the place of the present one.
-    Again,
+    /// A full copy that replaces the existing one.
+    Full,
 }
 
 impl Receiving<'_> {
-    /// Brings the state. Takes and returns the last time that streams did not fit.
+    /// Fetches the state. `last` and the result record the latest time that ZFS streams could not be applied.
     pub(super) async fn bring(&self, ctx: &Context, last: Option<Unfit>) -> Result<Option<Unfit>, StepError> {
         let (store, pool) = self.place;
         let epoch = self.to.epoch;
@@ -82,7 +84,7 @@ impl Receiving<'_> {
         }
         match self.stream(ctx, last.is_none()).await? {
             Some(Sent::Changes) => Ok(last),
-            Some(Sent::Again) => Ok(Some(Unfit { since, is_compared: false, snapshots: BTreeSet::new() })),
+            Some(Sent::Full) => Ok(Some(Unfit { since, is_compared: false, snapshots: BTreeSet::new() })),
             None => {
                 self.fetch(ctx, epoch, refresh, StreamFormat::Changes).await?;
                 Ok(Some(Unfit { since, is_compared: true, snapshots: self.snapshots.clone() }))
@@ -90,18 +92,18 @@ impl Receiving<'_> {
         }
     }
 
-    /// Brings the state as streams, if they fit.
-    async fn stream(&self, ctx: &Context, again: bool) -> Result<Option<Sent>, StepError> {
-        for (epoch, refresh) in streams(self.found.map(|found| found.epoch), self.to.epoch, again) {
-            let sent = if self.found.is_some() && !refresh { Sent::Again } else { Sent::Changes };
-            if sent == Sent::Again && !self.has_space().await? {
+    /// Fetches the state as ZFS streams. Returns `None` if they cannot be applied. `may_resend` allows a full resend.
+    async fn stream(&self, ctx: &Context, may_resend: bool) -> Result<Option<Sent>, StepError> {
+        for (epoch, refresh) in streams(self.found.map(|found| found.epoch), self.to.epoch, may_resend) {
+            let sent = if self.found.is_some() && !refresh { Sent::Full } else { Sent::Changes };
+            if sent == Sent::Full && !self.has_space().await? {
                 continue;
             }
             match self.fetch(ctx, epoch, refresh, StreamFormat::Native).await {
                 Ok(()) => return Ok(Some(sent)),
-                Err(Error::Unfit) => tokio::time::sleep(PAUSE).await,
-                // Others have needed the space in the meantime.
-                Err(Error::Store(error)) if sent == Sent::Again && error.kind() == ErrorKind::NoSpace => {}
+                Err(Error::Unfit) => tokio::time::sleep(RETRY_DELAY).await,
+                // Other volumes have used up the space meanwhile.
+                Err(Error::Store(error)) if sent == Sent::Full && error.kind() == ErrorKind::NoSpace => {}
                 Err(error) => return Err(error.into()),
             }
         }
@@ -112,12 +114,11 @@ impl Receiving<'_> {
         let (store, pool) = self.place;
         let to = NewVolume { epoch, ..*self.to };
         let store = match way {
-            StreamFormat::Native => noted(ctx, InstanceId(self.source.volume.0), store),
+            StreamFormat::Native => with_rewind_recorder(ctx, InstanceId(self.source.volume.0), store),
             StreamFormat::Any | StreamFormat::Changes => store.clone(),
         };
-        volume::fetch(&ctx.transfers, self.source, (&store, pool), (&to, refresh, way), &Progress::new())
-            .await
-            .map(drop)
+        let destination = volume::Destination { store: &store, pool, to: &to, refresh, way };
+        volume::fetch(&ctx.transfers, self.source, destination, &Progress::new()).await.map(drop)
     }
 
     /// Whether the pool can hold the copy twice for a while, and then still has as much space left.
@@ -134,9 +135,9 @@ mod tests {
 
     #[test]
     fn what_does_not_fit_comes_once_more_as_a_whole() {
-        let [first, again, last, next] = [0x100, 0x101, 0x1ff, 0x200].map(Epoch);
+        let [first, may_resend, last, next] = [0x100, 0x101, 0x1ff, 0x200].map(Epoch);
         assert_eq!(streams(None, first, true), [(first, false); 2]);
-        assert_eq!(streams(Some(first), first, true), [(first, true), (first, true), (again, false)]);
+        assert_eq!(streams(Some(first), first, true), [(first, true), (first, true), (may_resend, false)]);
         assert_eq!(streams(Some(first), first, false), [(first, true); 2]);
         assert_eq!(streams(Some(last), last, true), [(last, true); 2]);
         assert!(is_same_history(first, last) && !is_same_history(last, next));

@@ -25,14 +25,17 @@ pub(super) struct Original {
 impl Original {
     /// Returns all volumes of a group in the order of their ids, unless one of them cannot be copied to `keeper` now.
     pub(super) fn all(view: &ClusterState, keeper: NodeId, group: &InstanceGroup<'_>) -> Option<Vec<Self>> {
-        let roots = group.instances.iter().map(|instance| Self::root(view, original(view, keeper, instance.id)?));
+        let roots = group.instances.iter().map(|instance| {
+            let (instance, owner) = original(view, keeper, instance.id)?;
+            Self::root(view, instance, owner)
+        });
         let mut all: Vec<Self> =
             roots.chain(group.volumes.iter().map(|v| Self::custom(view, v))).collect::<Option<_>>()?;
         all.sort_by_key(|original| original.id);
         Some(all)
     }
 
-    fn root(view: &ClusterState, (instance, owner): (&Instance, (NodeId, Epoch))) -> Option<Self> {
+    fn root(view: &ClusterState, instance: &Instance, owner: (NodeId, Epoch)) -> Option<Self> {
         let pool = view.root_pool(&instance.project, &instance.spec)?;
         Some(Original {
             id: instance.id.into(),
@@ -48,7 +51,7 @@ impl Original {
 
     fn custom(view: &ClusterState, volume: &CustomVolume) -> Option<Self> {
         let kind = view.pools.get(&volume.pool)?.kind;
-        view.volume_fixed(volume).is_none().then(|| Original {
+        view.volume_change_blocker(volume).is_none().then(|| Original {
             id: volume.id,
             name: Some(volume.name.clone()),
             owner: (volume.owner, volume.epoch),

@@ -16,18 +16,18 @@ use tokio::io::AsyncWrite;
 
 use crate::context::Context;
 
-/// Streams for the copy of one instance. They note how old it is when it goes back.
+/// Wraps the native streams of one instance's copy, to record the copy's age when it is rolled back.
 #[derive(Debug)]
-struct Noted {
+struct RewindRecorder {
     native: Arc<dyn Native>,
     pools: Arc<Pools>,
     instance: InstanceId,
-    /// Of which disk the instance's snapshots were taken, and when.
+    /// For each snapshot of the instance, the disk that it belongs to and its time.
     taken: BTreeMap<SnapshotId, (Disk, Moment)>,
 }
 
-/// Returns the same pool, with such streams.
-pub(super) fn noted(ctx: &Context, instance: InstanceId, store: &Store) -> Store {
+/// Returns the same store, with native streams that record rollbacks.
+pub(super) fn with_rewind_recorder(ctx: &Context, instance: InstanceId, store: &Store) -> Store {
     let view = ctx.cluster.view();
     let now = Moment::now(&ctx.clock);
     let pools = ctx.pools.clone();
@@ -36,12 +36,12 @@ pub(super) fn noted(ctx: &Context, instance: InstanceId, store: &Store) -> Store
         Some((snapshot.id, (disk, now.earlier(snapshot.created_at))))
     });
     let taken = taken.collect();
-    let noted = |native| Arc::new(Noted { native, pools, instance, taken }) as Arc<dyn Native>;
-    Store { native: store.native.clone().map(noted), ..store.clone() }
+    let wrap = |native| Arc::new(RewindRecorder { native, pools, instance, taken }) as Arc<dyn Native>;
+    Store { native: store.native.clone().map(wrap), ..store.clone() }
 }
 
 #[async_trait]
-impl Native for Noted {
+impl Native for RewindRecorder {
     fn format(&self) -> &'static str {
         self.native.format()
     }
@@ -49,17 +49,18 @@ impl Native for Noted {
     async fn send(
         &self,
         id: VolumeId,
-        changes: (Option<SnapshotId>, SnapshotId),
+        base: Option<SnapshotId>,
+        point: SnapshotId,
         out: &mut (dyn AsyncWrite + Send + Unpin),
         progress: &Progress,
     ) -> Result<(), Error> {
-        self.native.send(id, changes, out, progress).await
+        self.native.send(id, base, point, out, progress).await
     }
 
     async fn build(&self, to: &NewVolume, base: Option<SnapshotId>) -> Result<Box<dyn NativeBuild>, Error> {
-        // The state of the last copy is no snapshot of the instance.
-        if let Some(taken) = base.and_then(|base| self.taken.get(&base)) {
-            self.pools.copies.rewind(self.instance, *taken).await;
+        // The base may be the state of the last round, which is not a snapshot of the instance.
+        if let Some(&(disk, moment)) = base.and_then(|base| self.taken.get(&base)) {
+            self.pools.copies.rewind(self.instance, disk, moment).await;
         }
         self.native.build(to, base).await
     }
@@ -92,7 +93,8 @@ mod tests {
         async fn send(
             &self,
             _: VolumeId,
-            _: (Option<SnapshotId>, SnapshotId),
+            _: Option<SnapshotId>,
+            _: SnapshotId,
             _: &mut (dyn AsyncWrite + Send + Unpin),
             _: &Progress,
         ) -> Result<(), Error> {
@@ -116,9 +118,13 @@ mod tests {
         let disk = Disk::of(&web);
         let [old, last] = [1, 2].map(|id| SnapshotId(Uuid::from_u128(id)));
         let taken = now.earlier(Timestamp(7));
-        pools.copies.rewind(instance, (disk, now)).await;
-        let native =
-            Noted { native: Arc::new(Broken), pools: pools.clone(), instance, taken: [(old, (disk, taken))].into() };
+        pools.copies.rewind(instance, disk, now).await;
+        let native = RewindRecorder {
+            native: Arc::new(Broken),
+            pools: pools.clone(),
+            instance,
+            taken: [(old, (disk, taken))].into(),
+        };
         let to = NewVolume::custom(VolumeId::standby(instance, NodeId(2)), Epoch(1), Content::Files, None);
         for (base, at) in [(last, now.at), (old, taken.at)] {
             assert!(native.build(&to, Some(base)).await.is_err());

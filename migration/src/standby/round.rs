@@ -33,7 +33,7 @@ pub(super) async fn run(ctx: &Context, id: InstanceId, contact: &Contact, is_fir
     };
     let updates = tokio::select! {
         biased;
-        () = over(ctx, id, &originals) => return Err(StepError::Overtaken),
+        () = until_originals_change(ctx, id, &originals) => return Err(StepError::Overtaken),
         fetched = transfer => fetched?,
     };
     // Not cancelled, and under the locks: all volumes of a takeover must see the same record, also across a restart.
@@ -48,9 +48,9 @@ pub(super) async fn run(ctx: &Context, id: InstanceId, contact: &Contact, is_fir
     Ok(())
 }
 
-/// Waits until there is something else to copy. The owner's absence alone does not end a transfer, which would have to
-/// restart.
-async fn over(ctx: &Context, id: InstanceId, originals: &[Original]) {
+/// Waits until the volumes to copy have changed. An unreachable owner alone does not end a transfer, which would have
+/// to restart.
+async fn until_originals_change(ctx: &Context, id: InstanceId, originals: &[Original]) {
     let now = |view: &ClusterState| Original::all(view, ctx.me, &view.copied_group(ctx.me, view.instances.get(&id)?));
     let mut view = ctx.cluster.view();
     while now(&view).as_deref() == Some(originals) {
@@ -66,9 +66,9 @@ async fn fetch<'a>(
 ) -> Result<Vec<Update<'a>>, StepError> {
     let mut updates = Vec::new();
     for original in originals {
-        updates.push(Update::begin(ctx, original, group.needs_one_moment()).await?);
+        updates.push(Update::begin(ctx, original, group.needs_atomic_copy()).await?);
     }
-    if group.needs_one_moment() {
+    if group.needs_atomic_copy() {
         let (owner, epoch) = group.first().placement.owner().ok_or(StepError::Overtaken)?;
         let states = updates.iter().filter_map(Update::wanted).collect();
         let request = RoundRequest { keeper: ctx.me, instance: group.first().id, epoch, states };

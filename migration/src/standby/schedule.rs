@@ -1,5 +1,6 @@
-//! Decides which copies are due. Each is made by one round at a time, a few on the whole member, and rests at least as long
-//! as it took. First copies take long, and leave a place to the others. A round that waits for its owner takes no place.
+//! Schedules the rounds of standby copies. Each copy has one round at a time, and then rests at least as long as the
+//! round took. The member has a few slots for rounds. First copies are slow, so they leave one slot free. A round that
+//! waits for its owner occupies no slot.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -15,78 +16,87 @@ use super::contact::Contact;
 use super::{reachable, round};
 use crate::context::{Agent, Context};
 
-/// Time between two looks at the copies.
+/// Interval between two checks for due copies.
 const TICK: Duration = Duration::from_secs(1);
-/// Rounds that run at once.
-const AT_ONCE: usize = 3;
+/// Maximum number of concurrent rounds.
+const MAX_CONCURRENT_ROUNDS: usize = 3;
 /// Shortest rest after a failure.
-const RETRY: Duration = Duration::from_secs(10);
-/// The same if the pool is full: each attempt takes the last space from its guests.
-const FULL: Duration = Duration::from_secs(600);
-/// Another attempt comes as soon as one part in so many of the pool has become free.
-const SHARE: u64 = 100;
+const RETRY_DELAY: Duration = Duration::from_secs(10);
+/// Shortest rest if the pool is full: each attempt takes the remaining space from its guests.
+const FULL_POOL_RETRY_DELAY: Duration = Duration::from_secs(600);
+/// A copy that failed for lack of space is retried early once the pool's size divided by this has become free.
+const FREED_SPACE_DIVISOR: u64 = 100;
 
 /// Keeps this member's copies up to date, until shutdown.
 pub async fn run(agent: Arc<dyn Agent>) {
     let ctx = agent.migration();
     let mut tick = tokio::time::interval(TICK);
     tick.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
-    let mut keeper = Keeper::default();
+    let mut scheduler = Scheduler::default();
     let mut rounds = FuturesUnordered::new();
     loop {
         // Cancelling any arm loses nothing: pending rounds stay in `rounds`.
         tokio::select! {
             () = ctx.supervisor.shutdown().cancelled() => return,
-            Some((id, done)) = rounds.next() => keeper.end(id, done),
+            Some((id, done)) = rounds.next() => scheduler.end(id, done),
             _ = tick.tick() => {
                 let view = ctx.cluster.view();
-                keeper.follow(ctx, &view);
-                for Begun { id, contact, is_first } in keeper.due(ctx, &view) {
+                scheduler.follow(ctx, &view);
+                for StartedRound { id, contact, is_first } in scheduler.due(ctx, &view) {
                     rounds.push(async move { (id, round::run(ctx, id, &contact, is_first).await) });
                 }
-                keeper.notify(ctx, &view);
+                scheduler.notify(ctx, &view);
             }
         }
     }
 }
 
-/// A round that has got a place.
+/// A round that has been given a slot.
 #[derive(Debug)]
-struct Begun {
+struct StartedRound {
     id: InstanceId,
     contact: Arc<Contact>,
     is_first: bool,
 }
 
-/// One copy, since this program knows that it has to keep it.
+/// Scheduling state of one copy, since this agent learned that it must keep the copy.
 #[derive(Debug)]
-struct Kept {
+struct CopySchedule {
     since: Instant,
     /// Start of the last round; `None` if the next one is due.
     begun: Option<Instant>,
     runs: bool,
     /// Contact with the owner during the round that runs.
     contact: Option<Arc<Contact>>,
-    /// Whether there is a complete one.
-    is_there: bool,
-    /// Free bytes in its pool before that round.
+    /// Whether a complete copy exists.
+    exists: bool,
+    /// Free bytes in the pool before the last round.
     free: u64,
-    /// Shortest time from the start of that round to the next one.
+    /// Shortest time from the start of the last round to the next one.
     rest: Duration,
-    /// Why it has failed.
+    /// Why the last round failed.
     failed: Option<StepError>,
 }
 
-impl Kept {
+impl CopySchedule {
     fn new(since: Instant, begun: Option<Instant>) -> Self {
-        Kept { since, begun, runs: false, contact: None, is_there: false, free: 0, rest: Duration::ZERO, failed: None }
+        CopySchedule {
+            since,
+            begun,
+            runs: false,
+            contact: None,
+            exists: false,
+            free: 0,
+            rest: Duration::ZERO,
+            failed: None,
+        }
     }
 
-    /// Takes over whether there is a copy. One that has gone, as after a move to another pool or a rebuild, is made again at
-    /// once.
-    fn look(&mut self, is_there: bool) {
-        self.is_there = is_there;
-        if !is_there && !self.runs && self.failed.is_none() {
+    /// Records whether the copy exists. A copy that has disappeared, as after a move to another pool or a rebuild, is
+    /// due at once.
+    fn set_exists(&mut self, exists: bool) {
+        self.exists = exists;
+        if !exists && !self.runs && self.failed.is_none() {
             self.begun = None;
         }
     }
@@ -107,7 +117,7 @@ impl Kept {
             return false;
         }
         let (free, total) = space();
-        free > self.free.saturating_add(total / SHARE)
+        free > self.free.saturating_add(total / FREED_SPACE_DIVISOR)
     }
 
     fn end(&mut self, now: Instant, done: Result<(), StepError>) {
@@ -119,7 +129,7 @@ impl Kept {
             Ok(()) => self.failed = None,
             Err(StepError::Overtaken) => self.begun = None,
             Err(why) => {
-                let pause = if matches!(why, StepError::NoSpace(_)) { FULL } else { RETRY };
+                let pause = if matches!(why, StepError::NoSpace(_)) { FULL_POOL_RETRY_DELAY } else { RETRY_DELAY };
                 self.rest = self.rest.max(took + pause);
                 self.failed = Some(why);
             }
@@ -128,10 +138,10 @@ impl Kept {
 }
 
 #[derive(Debug, Default)]
-struct Keeper(BTreeMap<InstanceId, Kept>);
+struct Scheduler(BTreeMap<InstanceId, CopySchedule>);
 
-impl Keeper {
-    /// Takes over which copies this member has to keep.
+impl Scheduler {
+    /// Updates the set of copies that this member must keep.
     fn follow(&mut self, ctx: &Context, view: &ClusterState) {
         let now = Instant::now();
         let ages = ctx.pools.copies.ages(view, ctx.me, Moment::now(&ctx.clock));
@@ -139,9 +149,12 @@ impl Keeper {
         for id in view.standbys_on(ctx.me) {
             // A copy is due at once unless it is known to be of the present disk.
             let is_known = || view.instances.get(&id).is_some_and(|instance| ctx.pools.copies.at(instance).is_some());
-            let new = || Kept::new(now, ages.get(&id).filter(|_| is_known()).and_then(|age| now.checked_sub(*age)));
+            let new = || match ages.get(&id) {
+                Some(age) if is_known() => CopySchedule::new(now, now.checked_sub(*age)),
+                Some(_) | None => CopySchedule::new(now, None),
+            };
             let mut copy = kept.remove(&id).unwrap_or_else(new);
-            copy.look(ages.contains_key(&id));
+            copy.set_exists(ages.contains_key(&id));
             self.0.insert(id, copy);
         }
         // A round that is still running ends soon.
@@ -149,15 +162,15 @@ impl Keeper {
         ctx.pools.copies.retain(|id| self.0.contains_key(&id));
     }
 
-    /// Returns the copies to bring up to date now. Those that wait for the longest time come first.
-    fn due(&mut self, ctx: &Context, view: &ClusterState) -> Vec<Begun> {
+    /// Begins the rounds that are due, starting with the copies that have waited longest.
+    fn due(&mut self, ctx: &Context, view: &ClusterState) -> Vec<StartedRound> {
         let now = Instant::now();
         let pools = ctx.pools.space();
         let space = |id: InstanceId| {
             let pool = view.pool_of(id.into());
             pool.and_then(|pool| pools.get(pool.as_str()).copied()).unwrap_or_default()
         };
-        let is_due = |(id, copy): (&InstanceId, &Kept)| {
+        let is_due = |(id, copy): (&InstanceId, &CopySchedule)| {
             let (group, _) = reachable(view, ctx.me, *id).filter(|(group, _)| group.first().id == *id)?;
             let interval = group.instances.iter().map(|instance| view.copy_interval(instance)).min()?;
             let is_due = copy.is_due(now, interval) || copy.has_more_space(|| space(*id));
@@ -169,17 +182,23 @@ impl Keeper {
         due.into_iter().filter_map(|(_, id, owner)| self.begin(id, owner, now, || space(id).0)).collect()
     }
 
-    /// Begins a round if there is a place for it.
-    fn begin(&mut self, id: InstanceId, owner: NodeId, now: Instant, free: impl FnOnce() -> u64) -> Option<Begun> {
-        // They would all wait, and then run at once.
+    /// Begins a round if a slot is free.
+    fn begin(
+        &mut self,
+        id: InstanceId,
+        owner: NodeId,
+        now: Instant,
+        free: impl FnOnce() -> u64,
+    ) -> Option<StartedRound> {
+        // More rounds for an unreachable owner would all wait, and then run at once.
         if self.0.values().any(|copy| copy.waits_for() == Some(owner)) {
             return None;
         }
         let running = || self.0.values().filter(|copy| copy.runs && copy.waits_for().is_none());
         let all = running().count();
-        let first = running().filter(|copy| !copy.is_there).count();
+        let first = running().filter(|copy| !copy.exists).count();
         let copy = self.0.get_mut(&id)?;
-        if all >= AT_ONCE || !copy.is_there && first + 1 >= AT_ONCE {
+        if all >= MAX_CONCURRENT_ROUNDS || !copy.exists && first + 1 >= MAX_CONCURRENT_ROUNDS {
             return None;
         }
         let contact = Arc::new(Contact::new(owner));
@@ -187,7 +206,7 @@ impl Keeper {
         copy.contact = Some(contact.clone());
         copy.begun = Some(now);
         copy.free = free();
-        Some(Begun { id, contact, is_first: !copy.is_there })
+        Some(StartedRound { id, contact, is_first: !copy.exists })
     }
 
     fn end(&mut self, id: InstanceId, done: Result<(), StepError>) {
@@ -234,8 +253,8 @@ mod tests {
 
     const MINUTE: Duration = Duration::from_secs(60);
 
-    fn copy(begun: Instant) -> Kept {
-        Kept { runs: true, ..Kept::new(begun, Some(begun)) }
+    fn copy(begun: Instant) -> CopySchedule {
+        CopySchedule { runs: true, ..CopySchedule::new(begun, Some(begun)) }
     }
 
     #[test]
@@ -256,9 +275,9 @@ mod tests {
         for (done, is_due) in [(Ok(()), true), (Err(StepError::PeerGone("gone".into())), false)] {
             let mut copy = copy(begun);
             copy.end(begun, done);
-            copy.look(true);
+            copy.set_exists(true);
             assert!(!copy.is_due(begun, MINUTE));
-            copy.look(false);
+            copy.set_exists(false);
             assert_eq!(copy.is_due(begun, MINUTE), is_due);
         }
     }
@@ -267,7 +286,7 @@ mod tests {
     fn a_full_pool_gets_another_copy_as_soon_as_there_is_space() {
         let begun = Instant::now();
         for (why, more) in [(StepError::NoSpace("full".into()), true), (StepError::Host("broken".into()), false)] {
-            let mut copy = Kept { free: 50, ..copy(begun) };
+            let mut copy = CopySchedule { free: 50, ..copy(begun) };
             assert!(!copy.has_more_space(|| (1000, 1000)), "it runs");
             copy.end(begun, Err(why));
             assert_eq!([0, 60, 61].map(|free| copy.has_more_space(|| (free, 1000))), [false, false, more]);
@@ -278,29 +297,30 @@ mod tests {
     fn first_copies_leave_a_place_to_the_others() {
         let now = Instant::now();
         let ids = [1, 2, 3, 4, 5].map(|id| InstanceId(uuid::Uuid::from_u128(id)));
-        let mut keeper = Keeper(ids.map(|id| (id, Kept::new(now, None))).into());
+        let mut scheduler = Scheduler(ids.map(|id| (id, CopySchedule::new(now, None))).into());
         for id in &ids[3..] {
-            keeper.0.get_mut(id).unwrap().look(true);
+            scheduler.0.get_mut(id).unwrap().set_exists(true);
         }
-        assert_eq!(ids.map(|id| keeper.begin(id, NodeId(1), now, || 0).is_some()), [true, true, false, true, false]);
+        assert_eq!(ids.map(|id| scheduler.begin(id, NodeId(1), now, || 0).is_some()), [true, true, false, true, false]);
     }
 
     #[tokio::test(start_paused = true)]
     async fn a_round_that_waits_for_its_owner_takes_no_place_and_no_rest() {
         let now = Instant::now();
         let ids = [1, 2, 3, 4].map(|id| InstanceId(uuid::Uuid::from_u128(id)));
-        let mut keeper = Keeper(ids.map(|id| (id, Kept { is_there: true, ..Kept::new(now, None) })).into());
+        let mut scheduler =
+            Scheduler(ids.map(|id| (id, CopySchedule { exists: true, ..CopySchedule::new(now, None) })).into());
         let [cut_off, healthy] = [1, 2].map(NodeId);
-        let rounds: Vec<Begun> =
-            ids[..AT_ONCE].iter().map(|id| keeper.begin(*id, cut_off, now, || 0).unwrap()).collect();
-        assert!(keeper.begin(ids[3], healthy, now, || 0).is_none());
+        let rounds: Vec<StartedRound> =
+            ids[..MAX_CONCURRENT_ROUNDS].iter().map(|id| scheduler.begin(*id, cut_off, now, || 0).unwrap()).collect();
+        assert!(scheduler.begin(ids[3], healthy, now, || 0).is_none());
         rounds[0].contact.record(false, tokio::time::Instant::now());
-        assert!(keeper.begin(ids[3], cut_off, now, || 0).is_none());
-        assert!(keeper.begin(ids[3], healthy, now, || 0).is_some());
+        assert!(scheduler.begin(ids[3], cut_off, now, || 0).is_none());
+        assert!(scheduler.begin(ids[3], healthy, now, || 0).is_some());
 
         tokio::time::advance(MINUTE).await;
         rounds[0].contact.record(true, tokio::time::Instant::now());
-        let copy = keeper.0.get_mut(&ids[0]).unwrap();
+        let copy = scheduler.0.get_mut(&ids[0]).unwrap();
         copy.end(now + MINUTE + TICK, Ok(()));
         assert!(copy.is_due(now + MINUTE + TICK * 2, TICK * 5));
     }
@@ -309,7 +329,10 @@ mod tests {
     fn what_has_failed_does_not_wait_for_the_next_day() {
         let begun = Instant::now();
         let day = MINUTE * 60 * 24;
-        for (why, pause) in [(StepError::PeerGone("gone".into()), RETRY), (StepError::NoSpace("full".into()), FULL)] {
+        for (why, pause) in [
+            (StepError::PeerGone("gone".into()), RETRY_DELAY),
+            (StepError::NoSpace("full".into()), FULL_POOL_RETRY_DELAY),
+        ] {
             let mut failed = copy(begun);
             failed.end(begun, Err(why));
             assert!(!failed.is_due(begun + pause - TICK, day) && failed.is_due(begun + pause, day), "{pause:?}");

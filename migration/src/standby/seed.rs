@@ -1,4 +1,4 @@
-//! Moves to a member that keeps a copy of the instance: they begin with that.
+//! Seeds a move from the standby copy that the target keeps of the instance.
 
 use basalt_model::instance::{Instance, LiveStage};
 use basalt_model::{ClusterState, PoolName, SnapshotId, VolumeId};
@@ -9,8 +9,8 @@ use basalt_storage::{Error, NewVolume, Point, Progress, Selection, Store};
 
 use crate::context::Context;
 
-/// Makes a volume that moves with an instance from this member's copy, which stays. Returns whether there was one: then only
-/// what has changed since has to be fetched.
+/// Creates a volume of a moving instance from this member's standby copy, which is kept. Returns whether there was a
+/// copy. If so, only the later changes must be fetched.
 ///
 /// # Errors
 /// The copy is unusable and the owner is lost, so there is no alternative.
@@ -18,10 +18,11 @@ pub(crate) async fn begin(
     ctx: &Context,
     view: &ClusterState,
     instance: &Instance,
-    place: (&Store, &PoolName),
+    store: &Store,
+    pool: &PoolName,
     to: &NewVolume,
 ) -> Result<bool, StepError> {
-    // A round that is still running ends with the beginning of the move.
+    // A round that is still running ends when the move begins, and releases this lock.
     let _held = ctx.pools.lock(VolumeId::standby(to.id, ctx.me)).read().await;
     let is_lost = instance.placement.moving().and_then(|moving| moving.stage()) == Some(LiveStage::Lost);
     if is_lost && ctx.pools.copies.is_replaced(instance) {
@@ -33,13 +34,15 @@ pub(crate) async fn begin(
     if is_lost && !group.volumes.is_empty() {
         let round = copies.round(&group);
         let round = round.ok_or("a volume was attached or replaced after the standby copy on this member was made")?;
-        state = round.get(&to.id).and_then(|copied| copied.state).filter(|_| group.needs_one_moment());
+        if group.needs_atomic_copy() {
+            state = round.get(&to.id).and_then(|copied| copied.state);
+        }
     } else if let Some(volume) = view.volumes.get(&to.id)
         && copies.copied(to.id).is_none_or(|copied| copied.disk != Disk::of_volume(volume))
     {
         return Ok(false);
     }
-    let error = match copy(ctx, view, (state, is_lost), place, to).await {
+    let error = match copy(ctx, view, state, is_lost, store, pool, to).await {
         Ok(has) => return Ok(has),
         Err(error) => error,
     };
@@ -55,8 +58,10 @@ pub(crate) async fn begin(
 async fn copy(
     ctx: &Context,
     view: &ClusterState,
-    (state, is_lost): (Option<SnapshotId>, bool),
-    (store, pool): (&Store, &PoolName),
+    state: Option<SnapshotId>,
+    is_lost: bool,
+    store: &Store,
+    pool: &PoolName,
     to: &NewVolume,
 ) -> Result<bool, Error> {
     let id = VolumeId::standby(to.id, ctx.me);
@@ -69,9 +74,11 @@ async fn copy(
         taken.truncate(at + 1);
     }
     let at_once = view.pools.get(pool).is_some_and(|pool| pool.kind.copies_at_once());
-    // On ZFS, the present content may be that of a state which has not come as a whole.
-    let point =
-        taken.last().filter(|_| at_once || state.is_some()).map_or(Point::Now, |newest| Point::Snapshot(*newest));
+    // On ZFS, the current content may belong to a state that was only partly received.
+    let point = match taken.last() {
+        Some(newest) if at_once || state.is_some() => Point::Snapshot(*newest),
+        Some(_) | None => Point::Now,
+    };
     let mut snapshots = basalt_transfer::volume::snapshots(view, to.id);
     snapshots.retain(|(snapshot, _)| taken.contains(snapshot));
     let selection = Selection { point, snapshots };

@@ -1,4 +1,4 @@
-//! One copy during a round.
+//! The update of one standby copy during a round.
 
 use std::collections::BTreeSet;
 
@@ -30,9 +30,9 @@ pub(super) struct Update<'a> {
     had: Vec<SnapshotId>,
     /// The snapshots that it has afterwards.
     kept: BTreeSet<SnapshotId>,
-    /// What the last complete round brought.
+    /// The record of the last complete round.
     former: Option<Copied>,
-    /// What this round brings, and as of when.
+    /// The record of this round, and the moment that it captures.
     pub(super) next: Copied,
     pub(super) moment: Moment,
     /// Whether the owner takes the state of a round as a copy of the files, which shows the same moment as the others.
@@ -48,17 +48,17 @@ impl<'a> Update<'a> {
         let _held = ctx.pools.lock(id).write().await;
         let found = store.volumes.find(id).await?.filter(|found| found.complete);
         if found.is_none() {
-            // What is known of its age is that of one on a disk that was lost, for example.
+            // The recorded age belongs to a copy that no longer exists, for example after a disk was lost.
             ctx.pools.copies.forget(original.id).await;
         }
         let former = ctx.pools.copies.copied(original.id).filter(|former| former.disk == original.disk);
         let state = (together && original.content != Content::Iso).then(RoundState::new_id);
-        // A new copy would drop the former round. Only ZFS needs one in order to receive streams again.
+        // Starting a new copy would drop the last complete round. Only ZFS needs a new copy to receive streams again.
         let holds_round = state.is_some() && former.is_some() && original.kind != PoolKind::Zfs;
         // Files can be compared with those of any earlier state.
         let continues = holds_round || !original.kind.copies_at_once();
         let found = found.filter(|found| continues || is_same_history(found.epoch, original.history()));
-        let unfit = former.as_ref().filter(|_| found.is_some()).and_then(|former| former.unfit.clone());
+        let unfit = if found.is_some() { former.as_ref().and_then(|former| former.unfit.clone()) } else { None };
         let had = store.snapshots.list(id).await?;
         let next = Copied { disk: original.disk, state, unfit };
         let kept = BTreeSet::new();
@@ -126,20 +126,23 @@ impl<'a> Update<'a> {
         let incoming = Receiving { source: &source, place, to: &to, found, snapshots: &self.kept };
         let brought = incoming.bring(ctx, self.next.unfit.clone()).await;
         // ZFS drops states when a copy is rolled back or sent again.
-        if let Some(former) = self.former_state().filter(|_| self.next.state.is_some())
+        if self.next.state.is_some()
+            && let Some(former) = self.former_state()
             && !self.store.snapshots.list(self.id).await?.contains(&former)
         {
             ctx.pools.copies.forget(original.id).await;
         }
         self.next.unfit = brought?;
-        if let Some(state) = self.next.state.filter(|_| !original.kind.copies_at_once()) {
+        if let Some(state) = self.next.state
+            && !original.kind.copies_at_once()
+        {
             // The next round changes the copy before the others of its group have arrived.
             self.store.snapshots.take(self.id, state).await?;
         }
         Ok(())
     }
 
-    /// Returns what is copied, and corrects the moment if that is an earlier one.
+    /// Selects the states to copy, and moves `moment` back if the copy is of an earlier snapshot.
     fn select(&mut self, view: &ClusterState) -> Result<Selection, StepError> {
         let mut snapshots = basalt_transfer::volume::snapshots(view, self.original.id);
         let root = view.instances.get(&InstanceId(self.original.id.0));
@@ -165,11 +168,11 @@ impl<'a> Update<'a> {
 
     /// Removes earlier states, once the round is complete.
     pub(super) async fn prune(&self) -> Result<(), StepError> {
-        // A snapshot that the copy lacks may have been taken just before the state that it has now, and a file system can
-        // only add it to an earlier one: so that stays, too.
+        // A snapshot that the copy lacks may predate the copy's current state, and a file system can receive it only on
+        // top of an earlier state. So the previous state is kept, too.
         let lacks_any =
             original::recorded(&self.ctx.cluster.view(), self.original.id).any(|id| !self.kept.contains(&id));
-        let last = self.had.last().filter(|_| lacks_any && self.original.kind.copies_at_once());
+        let last = if lacks_any && self.original.kind.copies_at_once() { self.had.last() } else { None };
         for snapshot in self.store.snapshots.list(self.id).await? {
             if !self.kept.contains(&snapshot) && last != Some(&snapshot) {
                 self.store.snapshots.remove(self.id, snapshot).await?;

@@ -14,7 +14,7 @@ use crate::context::{Agent, Context};
 use crate::vm_transport::{Channels, Line, OutgoingId, written_volumes};
 
 /// How often to check that the source is still present.
-const POLL: Duration = Duration::from_secs(5);
+const POLL_INTERVAL: Duration = Duration::from_secs(5);
 
 fn no_engine() -> StepError {
     StepError::Missing("this member cannot run virtual machines".into())
@@ -51,7 +51,7 @@ pub(super) async fn check_hardware(ctx: &Context, instance: &Instance, moving: &
 /// Asks the source for the VM's description, and checks whether the VM can resume here.
 pub(super) async fn described(ctx: &Context, instance: &Instance, moving: &Move) -> Result<String, StepError> {
     let plan = &moving.plan;
-    if let Some(why) = ctx.cluster.view().volume_that_stops(instance, &plan.project, &plan.spec) {
+    if let Some(why) = ctx.cluster.view().volume_live_migration_blocker(instance, &plan.project, &plan.spec) {
         return Err(StepError::Refused(why));
     }
     let description = ctx.vms.describe(moving.from, migration_id(instance, moving)).await?;
@@ -70,8 +70,8 @@ pub(super) async fn discard(ctx: &Context, instance: &Instance, moving: &Move) -
     }
 }
 
-/// Takes over the VM, whose disk was copied while it ran. It is paused after that. `over` says that the move has ended in
-/// another way.
+/// Receives the VM, whose disk was precopied. The VM is paused afterwards. `over` completes if the move ends for
+/// another reason.
 pub(super) async fn take_over(
     agent: &Arc<dyn Agent>,
     instance: &Instance,
@@ -79,7 +79,7 @@ pub(super) async fn take_over(
     over: impl Future<Output = ()>,
 ) -> Result<(), StepError> {
     let ctx = agent.migration();
-    // It may have changed while its disk was copied, as may its profiles.
+    // The VM and its profiles may have changed while its disk was copied.
     let description = described(ctx, instance, moving).await?;
     let view = &ctx.cluster.view();
     let instance = view.instances.get(&instance.id).ok_or(StepError::Overtaken)?;
@@ -123,7 +123,7 @@ pub(super) async fn take_over(
     let received = tokio::select! {
         received = engine.receive(instance.id, lines) => received.map_err(StepError::from),
         () = over => Err(StepError::Overtaken),
-        () = lost(ctx, moving.from) => Err(StepError::PeerGone("the source member went offline".into())),
+        () = until_offline(ctx, moving.from) => Err(StepError::PeerGone("the source member went offline".into())),
     };
     // After a failure in the pause, a QEMU with multifd can hang, and every query before its removal would time out.
     if received.is_err()
@@ -136,10 +136,10 @@ pub(super) async fn take_over(
 }
 
 /// Waits until a member is offline. If its host has lost its power, nothing else ends the connections to it.
-async fn lost(ctx: &Context, member: NodeId) {
+async fn until_offline(ctx: &Context, member: NodeId) {
     loop {
-        // First: one that has just come back is still marked as offline.
-        tokio::time::sleep(POLL).await;
+        // Sleep first: a member that has just returned is still marked as offline.
+        tokio::time::sleep(POLL_INTERVAL).await;
         if !ctx.cluster.view().online(member) {
             return;
         }

@@ -31,11 +31,11 @@ struct Receiving<'a> {
     source: Source,
     to: NewVolume,
     /// Whether this member has a complete copy, which may be missing later changes.
-    has: bool,
+    has_copy: bool,
 }
 
 impl<'a> MovingVolumes<'a> {
-    /// Finds what this member has of the volumes, and removes what is of no use.
+    /// Finds this member's existing copies of the volumes, and removes the unusable ones.
     pub(super) async fn find(
         agent: &'a dyn Agent,
         view: &'a ClusterState,
@@ -60,11 +60,11 @@ impl<'a> MovingVolumes<'a> {
 
     /// Makes the missing volumes from this member's standby copies, as far as it has any.
     pub(super) async fn seed(&mut self, view: &ClusterState, instance: &Instance) -> Result<(), StepError> {
-        for Receiving { record, store, to, has, .. } in &mut self.volumes {
-            if !*has {
+        for Receiving { record, store, to, has_copy, .. } in &mut self.volumes {
+            if !*has_copy {
                 let _held = self.ctx.pools.lock(record.id).write().await;
-                let seeded = standby::begin(self.ctx, view, instance, (&*store, &record.pool), to).await;
-                *has = seeded.map_err(|why| why.of_volume(&record.name))?;
+                let seeded = standby::begin(self.ctx, view, instance, store, &record.pool, to).await;
+                *has_copy = seeded.map_err(|why| why.of_volume(&record.name))?;
             }
         }
         Ok(())
@@ -72,13 +72,13 @@ impl<'a> MovingVolumes<'a> {
 
     /// Whether only changes are left to fetch.
     pub(super) fn are_here(&self) -> bool {
-        self.volumes.iter().all(|volume| volume.has)
+        self.volumes.iter().all(|volume| volume.has_copy)
     }
 
     /// Refuses volumes that hold more than their pools here have free. Their sizes say nothing about that: those are limits.
     pub(super) async fn check_space(&self) -> Result<(), StepError> {
         let mut needed: BTreeMap<&PoolName, u64> = BTreeMap::new();
-        for Receiving { record, store, .. } in self.volumes.iter().filter(|volume| !volume.has) {
+        for Receiving { record, store, .. } in self.volumes.iter().filter(|volume| !volume.has_copy) {
             let CustomVolume { id, name, pool, owner, .. } = *record;
             // The transfer itself fails if the pool gets full.
             let Some(bytes) = self.ctx.transfers.transport.usage(*owner, *id).await else {
@@ -102,19 +102,19 @@ impl<'a> MovingVolumes<'a> {
     /// Fetches the volumes, or what they are missing. More changes follow if the guest `runs`.
     pub(super) async fn fetch(&mut self, runs: bool) -> Result<(), StepError> {
         let ctx = self.ctx;
-        for Receiving { record, store, source, to, has } in &mut self.volumes {
-            // Nobody writes to it.
-            if *has && record.content == Content::Iso {
+        for Receiving { record, store, source, to, has_copy } in &mut self.volumes {
+            // An ISO image never changes.
+            if *has_copy && record.content == Content::Iso {
                 continue;
             }
             let source = Source { runs, ..source.clone() };
             let progress = Progress::new();
-            // Users ask how far the instance is.
+            // Users query the progress of the instance, not of the volume.
             let _shown = ctx.pools.transfers.show(self.instance.into(), &progress);
             let _held = ctx.pools.lock(record.id).write().await;
-            let brought = bring(&ctx.transfers, &source, store, &record.pool, to, *has, &progress).await;
+            let brought = bring(&ctx.transfers, &source, store, &record.pool, to, *has_copy, &progress).await;
             brought.map_err(|why| why.of_volume(&record.name))?;
-            *has = true;
+            *has_copy = true;
         }
         Ok(())
     }
@@ -132,18 +132,19 @@ impl<'a> Receiving<'a> {
         let store = ctx.pools.get(&record.pool)?;
         // Its own task may be removing what an earlier move has left.
         let _held = ctx.pools.lock(id).write().await;
-        let has = match store.volumes.find(id).await? {
+        let has_copy = match store.volumes.find(id).await? {
             Some(found) if found.complete && found.epoch == epoch => true,
             Some(found) if found.epoch > epoch => return Err("this member has a newer copy and keeps it".into()),
             Some(found) => {
-                preserve::volume(ctx, view, (&store, &record.pool), &found).await?;
+                preserve::volume(ctx, view, &store, &record.pool, &found).await?;
                 store.volumes.destroy(id).await?;
                 false
             }
             None => false,
         };
         let snapshots = basalt_transfer::volume::snapshots(view, id);
-        // Changed in place, a volume is gone if that is interrupted, and nobody would look for its snapshots.
+        // An interrupted in-place update loses the volume and orphans its snapshots, so it is allowed only without
+        // snapshots.
         let to = NewVolume { epoch, idle: snapshots.is_empty(), ..layout::custom_volume(&store, record) };
         let source = Source {
             node: record.owner,
@@ -153,6 +154,6 @@ impl<'a> Receiving<'a> {
             selection: Selection { point: Point::Now, snapshots },
             runs: false,
         };
-        Ok(Receiving { record, store, source, to, has })
+        Ok(Receiving { record, store, source, to, has_copy })
     }
 }

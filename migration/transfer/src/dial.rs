@@ -13,26 +13,26 @@ use crate::session::Session;
 
 /// How long a session may go without any progress. The sender keeps it a little longer.
 const TIMEOUT: Duration = Duration::from_secs(240);
-/// A connection that has lasted for this time was a good one.
-const LASTING: Duration = Duration::from_secs(30);
-/// How long it may take to open a connection, and the other end to greet.
-const GREETING: Duration = Duration::from_secs(20);
+/// A connection that has lasted this long counts as progress.
+const STABLE_CONNECTION_AGE: Duration = Duration::from_secs(30);
+/// Time limit for connecting and for the other end's greeting.
+const GREETING_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// Why a session cannot continue.
 #[derive(Debug)]
 pub(crate) enum Lost {
-    /// The other end does not know it any more: its program was restarted.
+    /// The other end no longer knows the session, because it was restarted.
     Session,
     /// The other end cannot be reached.
     Peer(io::Error),
 }
 
-/// Connects the session again and again, until the application needs nothing more.
+/// Connects the session, and reconnects it after each failure until the application is done.
 pub(crate) async fn keep(link: &dyn Link, session: Session) -> Result<(), Lost> {
     let mut backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(5));
     let mut is_new = true;
     let mut position = 0;
-    let mut moved = Instant::now();
+    let mut last_progress = Instant::now();
     loop {
         let connected = tokio::select! {
             connected = connect(link, &session, is_new) => connected,
@@ -49,15 +49,16 @@ pub(crate) async fn keep(link: &dyn Link, session: Session) -> Result<(), Lost> 
             }
             Ok(None) if is_new => return Err(Lost::Peer(bad("has a version that the other member does not know"))),
             Ok(None) => return Err(Lost::Session),
-            // Also for the first time: the other end may be about to start.
+            // Retry even the first connection: the other end may be about to start.
             Err(error) => error,
         };
         // The sender may have had nothing to send for long, because it waited for the volume.
-        if session.window.position() > position || began.elapsed() > LASTING {
-            (position, moved) = (session.window.position(), Instant::now());
+        if session.window.position() > position || began.elapsed() > STABLE_CONNECTION_AGE {
+            position = session.window.position();
+            last_progress = Instant::now();
             backoff.reset();
         }
-        if link.is_spent() || moved.elapsed() > TIMEOUT {
+        if link.is_spent() || last_progress.elapsed() > TIMEOUT {
             return Err(Lost::Peer(error));
         }
         tracing::info!(session = %session.id, %error, "no connection to the sender of a volume; trying again");
@@ -79,7 +80,7 @@ async fn connect(link: &dyn Link, session: &Session, is_new: bool) -> io::Result
         Ok::<_, io::Error>((connection, answer))
     };
     let silent = |_| io::Error::new(io::ErrorKind::TimedOut, "the other member is not responding");
-    let (connection, answer) = timeout(GREETING, greet).await.map_err(silent)??;
+    let (connection, answer) = timeout(GREETING_TIMEOUT, greet).await.map_err(silent)??;
     match answer {
         Frame::Hello(hello) if hello.session == session.id => Ok(Some((connection, hello))),
         Frame::Unknown => Ok(None),

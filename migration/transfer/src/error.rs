@@ -10,19 +10,19 @@ use crate::request::Refusal;
 /// Why a volume did not arrive.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
-    /// This pool cannot take it.
+    /// The receiving pool failed.
     #[error(transparent)]
     Store(#[from] basalt_storage::Error),
-    /// The volume's owner does not send it.
+    /// The volume's owner refuses to send it.
     #[error("{}", .0.why)]
     Refused(Refusal),
     /// The other end cannot be reached, or was lost for too long.
     #[error("{0}")]
     Gone(String),
-    /// It cannot come as streams of its file system: they begin with a state that is not here, for example.
+    /// Native file system streams cannot be applied, for example because their base snapshot is missing here.
     #[error("its native file system streams cannot be applied")]
     Unfit,
-    /// What the other end sends makes no sense.
+    /// The other end violated the protocol.
     #[error("the transfer failed")]
     Broken(#[source] io::Error),
 }

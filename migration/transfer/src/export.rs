@@ -1,4 +1,4 @@
-//! The sender's side of one session: who may have a volume, and its states one after the other.
+//! The sender's side of one session: authorizes the request, and sends the volume's states in order.
 
 mod plan;
 
@@ -25,7 +25,7 @@ pub trait Library: Send + Sync + Debug {
     /// Finds a volume, checks that this request may have it, and locks it. Dropped if the receiver goes away.
     async fn export_volume(&self, request: &Request) -> Result<VolumeExport, Refusal>;
 
-    /// Waits until somebody else needs the volume more than this receiver, which may be gone for good.
+    /// Completes when other work needs the volume and the export must end. The receiver may be gone permanently.
     async fn recalled(&self, _request: &Request) {
         std::future::pending().await
     }
@@ -42,24 +42,24 @@ const STALL_LIMIT: std::time::Duration = std::time::Duration::from_secs(2);
 pub struct VolumeExport {
     /// The pool that has it.
     pub store: Store,
-    /// Whether it is sent as it is at one moment.
+    /// Whether a snapshot is sent instead of the live volume.
     pub freeze: Freeze,
-    /// Most bytes per second, as they are sent.
+    /// Rate limit in bytes per second on the wire.
     pub rate: Option<u64>,
     /// Whether it is compressed for receivers that can read that.
     pub compress: bool,
-    /// Keeps the volume from being changed as a whole.
+    /// The lock that prevents the volume from being replaced or removed.
     pub held: Box<dyn Debug + Send + Sync>,
 }
 
 /// Whether a snapshot of the present state is sent instead of the volume itself.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Freeze {
-    /// A snapshot costs as much as a copy.
+    /// No snapshot, because it would cost as much as a copy.
     Never,
-    /// A full pool takes no snapshot, and is a common reason to move volumes away.
+    /// A snapshot if possible: a full pool cannot take one, and is a common reason to move volumes away.
     IfPossible,
-    /// A guest writes to the disk.
+    /// A snapshot is required, because a guest writes to the disk.
     Always,
     /// If possible, and under this id. It stays as the base for the next round of a move, until the [`Library`] removes it.
     Keep(SnapshotId),
@@ -71,26 +71,28 @@ pub enum Freeze {
 pub(crate) async fn send(
     library: &dyn Library,
     scratch: &Scratch,
-    (limit, packing): (&Limit, &Packing),
+    limit: &Limit,
+    packing: &Packing,
     request: &Request,
-    (mut input, mut output): (Input, Output),
+    mut input: Input,
+    mut output: Output,
 ) -> Result<(), Error> {
     let window = output.window();
-    // Whoever waits for the volume must not wait for a receiver that needs nothing more, nor for one that is lost.
-    let over = async {
+    // Release the volume's lock as soon as the receiver is done or lost, or the export is recalled.
+    let cancelled = async {
         tokio::select! {
             () = window.ended() => {}
             () = library.recalled(request) => {
                 tracing::info!(volume = %request.source, "it is not sent any more");
-                // A receiver that is still there would wait for the rest for ever. This way it learns that, and asks again.
+                // A connected receiver would wait forever. Ending the session makes it request the rest again.
                 window.end();
             }
         }
     };
-    tokio::pin!(over);
+    tokio::pin!(cancelled);
     let exported = tokio::select! {
         exported = export_volume(library, request) => exported,
-        () = &mut over => return Ok(()),
+        () = &mut cancelled => return Ok(()),
     };
     let (export, is_described) = match exported {
         Ok(exported) => exported,
@@ -125,7 +127,7 @@ pub(crate) async fn send(
     let sent = tokio::select! {
         biased;
         sent = source.send(frozen, &mut input, &mut output) => sent,
-        () = &mut over => Ok(()),
+        () = &mut cancelled => Ok(()),
         never = report_stall => never,
     };
     if let Some(frozen) = frozen
@@ -198,7 +200,7 @@ impl Source<'_> {
             let snapshot = Some(snapshot.unwrap_or(self.request.last));
             output.message(&Head { snapshot, guid: *guid, disk: None }).await?;
             let mut section = output.section();
-            let sent = native.send(self.request.source, (before, taken), &mut section, &Progress::new()).await;
+            let sent = native.send(self.request.source, before, taken, &mut section, &Progress::new()).await;
             close(section, sent).await?;
             before = Some(taken);
         }
@@ -234,7 +236,7 @@ impl Source<'_> {
     }
 }
 
-/// Ends a section as the work on it has ended.
+/// Finishes a section, or marks it as failed if sending failed.
 async fn close(section: SectionWriter<'_>, sent: Result<(), basalt_storage::Error>) -> Result<(), Error> {
     match sent {
         Ok(()) => Ok(section.finish().await?),

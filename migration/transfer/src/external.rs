@@ -52,7 +52,7 @@ struct Offer {
     filled: oneshot::Sender<Result<(), StepError>>,
 }
 
-/// Takes an offer back that the agent has not accepted.
+/// Withdraws an offer on drop, if the agent has not accepted it.
 struct Withdrawal<'a>(&'a IncomingVolumes, VolumeId);
 
 impl Drop for Withdrawal<'_> {
@@ -62,7 +62,7 @@ impl Drop for Withdrawal<'_> {
 }
 
 impl IncomingVolumes {
-    /// Creates the place to meet for the agent and those with content.
+    /// Creates the rendezvous point for the agent and the requests that carry content.
     pub fn new(cluster: Arc<dyn Cluster>) -> Self {
         IncomingVolumes { cluster, offers: Mutex::default(), done: Mutex::default(), offered: watch::channel(()).0 }
     }
@@ -92,11 +92,11 @@ impl IncomingVolumes {
             // The result comes before the report that ends the wait.
             biased;
             result = result => result.unwrap_or_else(|_| Err(ENDED.into())),
-            () = self.given_up(id) => Err(ENDED.into()),
+            () = self.until_abandoned(id) => Err(ENDED.into()),
         }
     }
 
-    async fn given_up(&self, id: VolumeId) {
+    async fn until_abandoned(&self, id: VolumeId) {
         let mut view = self.cluster.view();
         while is_awaited(&view, id) {
             view = self.cluster.changed_since(view.version).await;
@@ -135,7 +135,7 @@ impl IncomingVolumes {
         // Nobody needs the result of a cancelled transfer.
         let _ = filled.send(result.clone());
         // The content comes only once: the agent must not wait for it again.
-        result.map_err(|error| if error.passes() { StepError::Host(error.to_string()) } else { error })
+        result.map_err(|error| if error.is_transient() { StepError::Host(error.to_string()) } else { error })
     }
 
     async fn next(&self, id: VolumeId) -> Offer {

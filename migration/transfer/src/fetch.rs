@@ -1,12 +1,12 @@
-//! The receiver's side: asks for a volume, and builds it from what comes.
+//! The receiver's side: requests a volume, and builds it from the received states.
 //!
 //! ```text
-//!  fetch --attempt--> finish: it is the volume, at once
+//!  fetch --attempt--> finish: installs the volume atomically
 //!          |  ^
-//!          |  +-- the sender has ended the transfer, or is not ready: describe what has come so far, and continue
+//!          |  +-- the sender has ended the transfer, or is not ready: describe the received part, and resume
 //!          |  +-- the pool is busy: begin again
-//!          |  +-- a native stream does not fit: compare trees instead, unless that is not wanted
-//!          '----> error: nothing of it was ever visible
+//!          |  +-- a native stream cannot be applied: compare trees instead, if that is accepted
+//!          '----> error: no part of the volume was ever visible
 //! ```
 
 mod failure;
@@ -23,32 +23,32 @@ use crate::link::Link;
 use crate::request::FetchOptions;
 use crate::scratch::Scratch;
 use crate::session::Session;
-use failure::{is_busy, is_of_pool, may_not_fit};
+use failure::{is_busy, is_pool_failure, may_be_incompatible};
 use incoming::IncomingVolume;
 
-/// How often a transfer begins again because its sender has ended it: somebody else needed the volume, or it was restarted.
-const RESTARTS: usize = 10;
+/// Maximum number of attempts. The sender ends a transfer if other work needs the volume, or if it is restarted.
+const MAX_ATTEMPTS: usize = 10;
 /// How long to wait if the sender cannot send right now: it has just been started, for example.
-const PAUSE: Duration = Duration::from_secs(1);
+const RETRY_DELAY: Duration = Duration::from_secs(1);
 
 /// The volume to create or refresh.
 #[derive(Debug, Clone, Copy)]
 pub struct Target<'a> {
-    /// Its pool.
+    /// The receiving pool.
     pub store: &'a Store,
-    /// What that is called in errors.
+    /// How error messages name the pool.
     pub place: &'a str,
     /// The volume.
     pub to: &'a NewVolume,
-    /// Whether it exists, and becomes equal to the other one. It keeps its own snapshots.
+    /// Whether an existing volume is updated to match the source. It keeps its own snapshots.
     pub refresh: bool,
-    /// Notes the snapshots that this takes.
+    /// Records the temporary snapshots that the transfer takes.
     pub scratch: &'a Scratch,
-    /// How its states may come.
+    /// The accepted stream formats.
     pub way: StreamFormat,
 }
 
-/// How the states of a volume may come.
+/// The stream formats that a receiver accepts.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum StreamFormat {
     /// As streams of the file system if possible, or else as changes between trees.
@@ -71,12 +71,12 @@ pub async fn fetch(
         return Ok(attached);
     }
     let mut incoming_volume = IncomingVolume::new(target, options).await?;
-    let made = make(link, &mut incoming_volume, progress).await;
+    let made = receive_with_retries(link, &mut incoming_volume, progress).await;
     incoming_volume.clean_up().await;
     made
 }
 
-/// The complete volume, if it is the one that is wanted.
+/// Returns the volume if it is already complete with the requested epoch.
 async fn existing(target: Target<'_>) -> Result<Option<Attached>, Error> {
     let Target { store, to, .. } = target;
     let found = store.volumes.find(to.id).await?.filter(|found| found.complete && !target.refresh);
@@ -89,17 +89,17 @@ async fn existing(target: Target<'_>) -> Result<Option<Attached>, Error> {
     }
 }
 
-async fn make(
+async fn receive_with_retries(
     link: &dyn Link,
     incoming_volume: &mut IncomingVolume<'_>,
     progress: &Progress,
 ) -> Result<Attached, Error> {
     let mut last = None;
-    for _ in 0..RESTARTS {
+    for _ in 0..MAX_ATTEMPTS {
         match attempt(link, incoming_volume, progress).await {
             (Ok(()), _) => return incoming_volume.finish().await,
             // Whether the session was lost, too, makes no difference.
-            (Err(error), Some(_)) if is_of_pool(&error) => return Err(error),
+            (Err(error), Some(_)) if is_pool_failure(&error) => return Err(error),
             (Err(_), Some(Lost::Session)) => {
                 tracing::info!("the sender of a volume has ended the transfer: requesting the rest")
             }
@@ -107,15 +107,15 @@ async fn make(
             (Err(Error::Refused(refusal)), None) if refusal.passes => {
                 tracing::info!(why = refusal.why, "the sender of a volume is not ready: retrying");
                 last = Some(Error::Refused(refusal));
-                tokio::time::sleep(PAUSE).await;
+                tokio::time::sleep(RETRY_DELAY).await;
             }
             (Err(error), None) if is_busy(&error) => {
                 tracing::info!(error = chain(&error), "the pool is busy: requesting the volume again");
                 incoming_volume.start_over();
                 last = Some(error);
-                tokio::time::sleep(PAUSE).await;
+                tokio::time::sleep(RETRY_DELAY).await;
             }
-            (Err(error), None) if incoming_volume.is_native() && may_not_fit(&error) => {
+            (Err(error), None) if incoming_volume.is_native() && may_be_incompatible(&error) => {
                 tracing::info!(error = chain(&error), "a native stream cannot be applied");
                 incoming_volume.compare_instead()?;
             }
@@ -139,7 +139,7 @@ async fn attempt(
         window.done();
         received
     };
-    // If the session is lost, its streams end, and so does what reads them.
+    // If the session is lost, its streams end, and so does the receiving future.
     let (received, kept) = tokio::join!(receive, dial::keep(link, session));
     (received, kept.err())
 }

@@ -1,4 +1,4 @@
-//! What is sent over a connection.
+//! The frames of a session's connection.
 //!
 //! ```text
 //! frame  kind u8 | number u64 | length u32 | crc32 u32 | payload       little-endian; the checksum covers all the rest
@@ -18,11 +18,11 @@ use serde::{Deserialize, Serialize};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use uuid::Uuid;
 
-/// Raised when earlier versions can no longer follow.
+/// Protocol version. Raised with each incompatible change.
 pub const VERSION: u16 = 1;
 /// Largest payload in bytes.
-pub(crate) const PAYLOAD: usize = 1 << 20;
-const HEAD: usize = 17;
+pub(crate) const MAX_PAYLOAD: usize = 1 << 20;
+const HEADER_SIZE: usize = 17;
 
 /// Greeting of one side.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -33,7 +33,7 @@ pub(crate) struct Hello {
     pub(crate) next: u64,
     /// Whether the other side may begin the session now.
     pub(crate) is_new: bool,
-    /// Whether this side takes compressed chunks.
+    /// Whether this side accepts compressed chunks.
     pub(crate) unpacks: bool,
 }
 
@@ -62,7 +62,7 @@ pub(crate) async fn write(out: &mut (impl AsyncWrite + Unpin + ?Sized), frame: &
         Frame::Packed { number, bytes } => (5, *number, bytes),
     };
     let length = u32::try_from(payload.len()).map_err(|_| bad("is too long"))?;
-    let mut head = [0; HEAD];
+    let mut head = [0; HEADER_SIZE];
     head[0] = kind;
     head[1..9].copy_from_slice(&number.to_le_bytes());
     head[9..13].copy_from_slice(&length.to_le_bytes());
@@ -72,15 +72,16 @@ pub(crate) async fn write(out: &mut (impl AsyncWrite + Unpin + ?Sized), frame: &
     out.write_all(payload).await
 }
 
-/// Reads a frame. A damaged one is an error; after any error, the connection is of no use.
+/// Reads a frame. A damaged frame is an error. After any error, the connection is unusable.
 pub(crate) async fn read(input: &mut (impl AsyncRead + Unpin + ?Sized)) -> io::Result<Frame> {
-    let mut head = [0; HEAD];
+    let mut head = [0; HEADER_SIZE];
     input.read_exact(&mut head).await?;
     let kind = head[0];
     let rest = &head[1..];
     let number = u64::from_le_bytes(std::array::from_fn(|at| rest[at]));
     let length = u32::from_le_bytes(std::array::from_fn(|at| rest[8 + at]));
-    let length = usize::try_from(length).ok().filter(|length| *length <= PAYLOAD).ok_or_else(|| bad("is too long"))?;
+    let length =
+        usize::try_from(length).ok().filter(|length| *length <= MAX_PAYLOAD).ok_or_else(|| bad("is too long"))?;
     let mut payload = Vec::with_capacity(length);
     if input.take(length as u64).read_to_end(&mut payload).await? < length {
         return Err(io::ErrorKind::UnexpectedEof.into());
@@ -99,7 +100,7 @@ pub(crate) async fn read(input: &mut (impl AsyncRead + Unpin + ?Sized)) -> io::R
     }
 }
 
-fn sum(head: &[u8; HEAD], payload: &[u8]) -> [u8; 4] {
+fn sum(head: &[u8; HEADER_SIZE], payload: &[u8]) -> [u8; 4] {
     let mut hasher = crc32fast::Hasher::new();
     hasher.update(&head[..13]);
     hasher.update(payload);

@@ -14,18 +14,18 @@
 //! cache the checksums of their volumes, and only read what has changed. Pools of the same kind use their file system's
 //! native streams. In a move between such pools, both ends keep the last state of each round as the base for the next one.
 //!
-//! **Invariants.** Nothing of a volume is visible before all of it has come; a refresh never removes snapshots. Each chunk
-//! has a checksum, and what has arrived is never sent again. Each end keeps 16 MiB at most for the other one. Chunks are
-//! compressed if the [`VolumeExport`] asks for it and the receiver has said that it can read them.
+//! **Invariants.** No part of a volume is visible until all of it has arrived; a refresh never removes snapshots. Each
+//! chunk has a checksum, and a received chunk is never sent again. Each end buffers at most 16 MiB for the other.
+//! Chunks are compressed if the [`VolumeExport`] asks for it and the receiver accepts compression.
 //!
-//! **Failure.** A session survives its connection: the receiver tries to connect for four minutes. If the sender was
-//! restarted meanwhile, the receiver describes what has come so far; a stream of a file system begins again. If the receiver
-//! is killed, its pool removes what it had, and its next session ends the one before, which may hold the volume's lock.
-//! Snapshots that only a transfer needs are noted first: see [`Scratch`].
+//! **Failure.** A session survives its connection: the receiver tries to reconnect for four minutes. If the sender was
+//! restarted meanwhile, the receiver describes what it has received so far; a native stream starts over. If the
+//! receiver is killed, its pool removes the partial volume, and its next session ends the previous one, which may hold
+//! the volume's lock. Temporary snapshots are recorded before they are taken: see [`Scratch`].
 //!
 //! `volume` connects the protocol to the pools of a member. `external` accepts content from outside the cluster.
 //!
-//! **Not here.** How members are reached: that is the node's.
+//! **Not here.** Connections between members are in the `node` crate.
 
 mod dial;
 mod error;
@@ -50,4 +50,4 @@ pub use fetch::{StreamFormat, Target, fetch};
 pub use link::{Connection, Link};
 pub use request::{FetchOptions, Refusal, Request};
 pub use scratch::Scratch;
-pub use sessions::{Here, Sessions};
+pub use sessions::{LocalLink, Sessions};

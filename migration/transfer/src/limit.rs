@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-/// Spreads chunks over time, so that a transfer keeps to a rate. Clones are the same limit.
+/// Paces chunks so that a transfer keeps to a rate. Clones share the same limit.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Limit(Arc<Mutex<Pace>>);
 
@@ -13,7 +13,7 @@ pub(crate) struct Limit(Arc<Mutex<Pace>>);
 struct Pace {
     /// Bytes per second; `None` is unlimited.
     rate: Option<u64>,
-    /// When everything so far may have been sent.
+    /// The earliest time at which the next chunk may be sent.
     due: Option<Instant>,
 }
 
@@ -22,7 +22,7 @@ impl Limit {
         self.0.lock().unwrap_or_else(PoisonError::into_inner).rate = rate.filter(|rate| *rate > 0);
     }
 
-    /// How long to wait before these bytes may be sent.
+    /// Accounts for these bytes, and returns how long to wait before sending them.
     pub(crate) fn take(&self, bytes: usize) -> Duration {
         let mut pace = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         let Some(rate) = pace.rate else { return Duration::ZERO };

@@ -1,4 +1,4 @@
-//! Ways to reach a volume's owner.
+//! Connections to a volume's owner.
 
 use std::fmt::Debug;
 use std::io;
@@ -6,23 +6,23 @@ use std::io;
 use async_trait::async_trait;
 use tokio::io::{AsyncRead, AsyncWrite};
 
-/// A connection: bytes in both directions.
+/// A bidirectional byte stream.
 pub trait Connection: AsyncRead + AsyncWrite + Send + Unpin {}
 
 impl<T: AsyncRead + AsyncWrite + Send + Unpin> Connection for T {}
 
-/// A way to the [`Sessions`](crate::Sessions) of the member that has a volume.
+/// Opens connections to the [`Sessions`](crate::Sessions) of the member that has a volume.
 #[async_trait]
 pub trait Link: Send + Sync + Debug {
     /// Opens a connection. Called again whenever one was lost.
     async fn open(&self) -> io::Result<Box<dyn Connection>>;
 
-    /// Whether no other connection can be opened, now or later. Otherwise it is tried for some minutes.
+    /// Whether no further connection can ever be opened. Otherwise the receiver retries for some minutes.
     fn is_spent(&self) -> bool {
         false
     }
 
-    /// Whether the sender may compress what it sends on this way.
+    /// Whether the sender may compress chunks on this link.
     fn may_compress(&self) -> bool {
         true
     }

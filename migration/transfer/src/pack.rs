@@ -1,7 +1,7 @@
 //! Compression of chunks in transit.
 //!
-//! Each chunk is compressed by itself, when it is sent. So a new connection can begin with any of them, and the windows of
-//! both ends count the bytes that they really hold.
+//! Each chunk is compressed independently, when it is sent. So a new connection can begin with any chunk, and the
+//! windows of both ends count the bytes that they really hold.
 
 use std::io;
 use std::sync::Arc;
@@ -10,14 +10,14 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use basalt_runtime::spawn_blocking;
 use bytes::Bytes;
 
-use crate::frame::{PAYLOAD, bad};
+use crate::frame::{MAX_PAYLOAD, bad};
 
 /// The default of zstd. Higher levels take much longer and save little.
 const LEVEL: i32 = 3;
-/// Chunks with fewer bytes are messages, for which the other end waits.
-const SMALLEST: usize = 512;
+/// Smaller chunks are not compressed: they are messages, for which the other end waits.
+const MIN_COMPRESSED_SIZE: usize = 512;
 
-/// Whether an end wants to compress what it sends. Clones are the same switch.
+/// Whether an end compresses the chunks that it sends. Clones share the same switch.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Packing(Arc<AtomicBool>);
 
@@ -31,21 +31,21 @@ impl Packing {
     }
 }
 
-/// Compresses a chunk; `None` if it is better sent as it is.
+/// Compresses a chunk. Returns `None` if it is better sent uncompressed.
 pub(crate) async fn pack(chunk: Bytes) -> Option<Bytes> {
     let length = chunk.len();
-    if length < SMALLEST {
+    if length < MIN_COMPRESSED_SIZE {
         return None;
     }
     let packed = spawn_blocking("compress a chunk", move || zstd::bulk::compress(&chunk, LEVEL)).await;
     packed.ok()?.ok().filter(|packed| packed.len() < length).map(Bytes::from)
 }
 
-/// Restores a chunk. One that would be larger than a frame can be is an error.
+/// Decompresses a chunk. A result larger than the payload of a frame is an error.
 pub(crate) async fn unpack(packed: Bytes) -> io::Result<Bytes> {
-    let chunk = spawn_blocking("decompress a chunk", move || zstd::bulk::decompress(&packed, PAYLOAD)).await;
+    let chunk = spawn_blocking("decompress a chunk", move || zstd::bulk::decompress(&packed, MAX_PAYLOAD)).await;
     let mut chunk = chunk.map_err(io::Error::other)?.map_err(|why| bad(&format!("cannot be decompressed: {why}")))?;
-    // The window only counts its length.
+    // The window accounts for the chunk's length, not its capacity.
     chunk.shrink_to_fit();
     Ok(chunk.into())
 }
@@ -71,9 +71,11 @@ mod tests {
     #[tokio::test]
     async fn no_chunk_grows_beyond_a_frame() {
         let zeros = |length: usize| Bytes::from(zstd::bulk::compress(&vec![0; length], LEVEL).unwrap());
-        assert_eq!(unpack(zeros(PAYLOAD)).await.unwrap().len(), PAYLOAD);
-        let twice = [zeros(PAYLOAD), zeros(1)].concat();
-        for refused in [zeros(PAYLOAD + 1), twice.into(), zeros(PAYLOAD).slice(..9), Bytes::from_static(b"no zstd")] {
+        assert_eq!(unpack(zeros(MAX_PAYLOAD)).await.unwrap().len(), MAX_PAYLOAD);
+        let twice = [zeros(MAX_PAYLOAD), zeros(1)].concat();
+        for refused in
+            [zeros(MAX_PAYLOAD + 1), twice.into(), zeros(MAX_PAYLOAD).slice(..9), Bytes::from_static(b"no zstd")]
+        {
             assert_eq!(unpack(refused).await.unwrap_err().kind(), io::ErrorKind::InvalidData);
         }
     }

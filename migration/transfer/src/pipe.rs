@@ -20,25 +20,25 @@ use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, ReadBuf};
 use crate::window::Window;
 
 /// Size of full chunks: a block of a volume's stream just fits, so that none is copied twice.
-const CHUNK: usize = 260 << 10;
+const CHUNK_SIZE: usize = 260 << 10;
 /// A write of this size allocates a full chunk, since growing the chunk would copy all that it holds.
-const LARGE: usize = 64 << 10;
+const LARGE_WRITE_SIZE: usize = 64 << 10;
 /// Unused bytes before a full chunk. On AMD Zen 3, glibc 2.36 copies 25 times slower if the target is 1 to 31 bytes further
 /// into its page than the source. Between page-aligned buffers, our length and the TLS record header both cause that.
-const LEAD: usize = 128;
+const CHUNK_PADDING: usize = 128;
 /// Longest message in bytes: one that names 10,000 snapshots has about one million.
-const MESSAGE: usize = 16 << 20;
-/// In place of a length.
+const MAX_MESSAGE_SIZE: usize = 16 << 20;
+/// Marker, in place of a length, for a section that has failed.
 const FAILED: u32 = u32::MAX;
 /// Longest reason in bytes.
-const REASON: usize = 64 << 10;
-const HEAD: usize = 4;
+const MAX_REASON_SIZE: usize = 64 << 10;
+const LENGTH_SIZE: usize = 4;
 
 fn bad(why: &str) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidData, format!("the other member {why}"))
 }
 
-/// What the other end sends.
+/// The stream from the other end.
 #[derive(Debug)]
 pub(crate) struct Input {
     window: Arc<Window>,
@@ -69,7 +69,7 @@ impl Input {
 
     pub(crate) async fn message<T: DeserializeOwned>(&mut self) -> io::Result<T> {
         let length = usize::try_from(self.read_u32_le().await?).unwrap_or(usize::MAX);
-        if length > MESSAGE {
+        if length > MAX_MESSAGE_SIZE {
             return Err(bad("sent a message that is too long"));
         }
         let mut message = vec![0; length];
@@ -78,7 +78,7 @@ impl Input {
     }
 
     pub(crate) fn section(&mut self) -> SectionReader<'_> {
-        SectionReader { input: self, part: Part::Data(0), held: Vec::new() }
+        SectionReader { input: self, part: Part::Data(0), partial: Vec::new() }
     }
 }
 
@@ -92,7 +92,7 @@ impl AsyncRead for Input {
     }
 }
 
-/// What the other end gets. Written in chunks; what is left goes when it is flushed.
+/// The stream to the other end. Data is sent in chunks; a flush sends the last, partial chunk.
 #[derive(Debug)]
 pub(crate) struct Output {
     window: Arc<Window>,
@@ -120,18 +120,18 @@ impl Output {
 
     /// Waits until this many bytes fit into the current chunk.
     fn poll_space(&mut self, cx: &Context<'_>, length: usize) -> Poll<io::Result<()>> {
-        if self.chunk.len() + length > CHUNK {
+        if self.chunk.len() + length > CHUNK_SIZE {
             ready!(self.poll_send(cx))?;
         }
-        if self.chunk.is_empty() && length >= LARGE {
-            self.chunk = BytesMut::with_capacity(LEAD + CHUNK);
-            self.chunk.put_bytes(0, LEAD);
-            self.chunk.advance(LEAD);
+        if self.chunk.is_empty() && length >= LARGE_WRITE_SIZE {
+            self.chunk = BytesMut::with_capacity(CHUNK_PADDING + CHUNK_SIZE);
+            self.chunk.put_bytes(0, CHUNK_PADDING);
+            self.chunk.advance(CHUNK_PADDING);
         }
         Poll::Ready(Ok(()))
     }
 
-    /// Writes a message and everything before it.
+    /// Writes a message, and flushes the stream.
     pub(crate) async fn message(&mut self, message: &impl Serialize) -> io::Result<()> {
         let message = serde_json::to_vec(message)?;
         self.write_u32_le(u32::try_from(message.len()).map_err(|_| bad("cannot accept a message of this length"))?)
@@ -140,12 +140,12 @@ impl Output {
         self.flush().await
     }
 
-    /// Ends the session's streams, because what the other end waits for will never come.
+    /// Ends both streams, because the data that the other end waits for will never be sent.
     pub(crate) fn abort(&self) {
         self.window.end();
     }
 
-    /// Both streams, to wait for their end.
+    /// Returns the session's window, on which the caller can wait for the end of the streams.
     pub(crate) fn window(&self) -> Arc<Window> {
         self.window.clone()
     }
@@ -159,7 +159,7 @@ impl AsyncWrite for Output {
     fn poll_write(self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
         let this = self.get_mut();
         ready!(this.poll_space(cx, 1))?;
-        let length = bytes.len().min(CHUNK - this.chunk.len());
+        let length = bytes.len().min(CHUNK_SIZE - this.chunk.len());
         this.chunk.extend_from_slice(&bytes[..length]);
         Poll::Ready(Ok(length))
     }
@@ -183,7 +183,7 @@ impl SectionWriter<'_> {
     }
 
     pub(crate) async fn fail(self, why: &str) -> io::Result<()> {
-        let why = &why.as_bytes()[..why.len().min(REASON)];
+        let why = &why.as_bytes()[..why.len().min(MAX_REASON_SIZE)];
         self.0.write_u32_le(FAILED).await?;
         self.0.write_u32_le(u32::try_from(why.len()).unwrap_or_default()).await?;
         self.0.write_all(why).await?;
@@ -199,8 +199,8 @@ impl AsyncWrite for SectionWriter<'_> {
             return Poll::Ready(Ok(0));
         }
         // A part is not split to fill a chunk: growing the chunk would copy all that it holds.
-        let length = bytes.len().min(CHUNK - HEAD);
-        ready!(out.poll_space(cx, HEAD + length))?;
+        let length = bytes.len().min(CHUNK_SIZE - LENGTH_SIZE);
+        ready!(out.poll_space(cx, LENGTH_SIZE + length))?;
         out.chunk.put_u32_le(u32::try_from(length).unwrap_or(u32::MAX));
         out.chunk.extend_from_slice(&bytes[..length]);
         Poll::Ready(Ok(length))
@@ -219,14 +219,14 @@ impl AsyncWrite for SectionWriter<'_> {
 pub(crate) struct SectionReader<'a> {
     input: &'a mut Input,
     part: Part,
-    /// The beginning of a length or a reason, which may come in two chunks.
-    held: Vec<u8>,
+    /// The first bytes of a length or a reason, which may be split across two chunks.
+    partial: Vec<u8>,
 }
 
 /// What comes next in a section.
 #[derive(Clone, Copy)]
 enum Part {
-    /// So much data, then a length.
+    /// This many bytes of data, followed by a length.
     Data(usize),
     /// The length of a reason.
     Failure,
@@ -235,12 +235,12 @@ enum Part {
 }
 
 impl SectionReader<'_> {
-    /// Whether nothing comes, or nothing more.
+    /// Whether the section has no data left.
     pub(crate) async fn is_empty(&mut self) -> io::Result<bool> {
         poll_fn(|cx| self.poll_data(cx)).await.map(|left| left == 0)
     }
 
-    /// Reads the end.
+    /// Reads the end marker. Remaining data is an error.
     pub(crate) async fn finish(mut self) -> io::Result<()> {
         if self.is_empty().await? { Ok(()) } else { Err(bad("sent more than expected")) }
     }
@@ -256,9 +256,11 @@ impl SectionReader<'_> {
                     length => Part::Data(usize::try_from(length).unwrap_or(usize::MAX)),
                 },
                 Part::Data(left) => return Poll::Ready(Ok(left)),
-                Part::Failure => Part::Reason(usize::try_from(ready!(self.poll_length(cx))?).unwrap_or(REASON)),
+                Part::Failure => {
+                    Part::Reason(usize::try_from(ready!(self.poll_length(cx))?).unwrap_or(MAX_REASON_SIZE))
+                }
                 Part::Reason(length) => {
-                    let reason = ready!(self.poll_bytes(cx, length.min(REASON)))?;
+                    let reason = ready!(self.poll_bytes(cx, length.min(MAX_REASON_SIZE)))?;
                     return Poll::Ready(Err(io::Error::other(String::from_utf8_lossy(&reason).into_owned())));
                 }
             };
@@ -266,19 +268,19 @@ impl SectionReader<'_> {
     }
 
     fn poll_length(&mut self, cx: &Context<'_>) -> Poll<io::Result<u32>> {
-        let bytes = ready!(self.poll_bytes(cx, HEAD))?;
+        let bytes = ready!(self.poll_bytes(cx, LENGTH_SIZE))?;
         Poll::Ready(Ok(u32::from_le_bytes(std::array::from_fn(|at| bytes[at]))))
     }
 
     fn poll_bytes(&mut self, cx: &Context<'_>, length: usize) -> Poll<io::Result<Vec<u8>>> {
-        while self.held.len() < length {
+        while self.partial.len() < length {
             if !ready!(self.input.poll_fill(cx)) {
                 return Poll::Ready(Err(io::ErrorKind::UnexpectedEof.into()));
             }
-            let more = (length - self.held.len()).min(self.input.chunk.len());
-            self.held.extend_from_slice(&self.input.chunk.split_to(more));
+            let more = (length - self.partial.len()).min(self.input.chunk.len());
+            self.partial.extend_from_slice(&self.input.chunk.split_to(more));
         }
-        Poll::Ready(Ok(std::mem::take(&mut self.held)))
+        Poll::Ready(Ok(std::mem::take(&mut self.partial)))
     }
 }
 

@@ -1,37 +1,36 @@
-//! What both ends say to each other before the first state.
+//! The messages that negotiate a transfer.
 //!
 //! ```text
-//!  receiver  Request          what it wants, and what it has
-//!  sender    Answer           how it comes, or why not
+//!  receiver  Request          the requested states, and those it already has
+//!  sender    Answer           the format and the base, or a refusal
 //!  receiver  a description    only if the answer asks for it
-//!  sender    Head, section    of each state, oldest first; an empty section is the state before once more
+//!  sender    Head, section    of each state, oldest first; an empty section repeats the previous state
 //! ```
 
 use basalt_model::{Epoch, SnapshotId, VolumeId};
 use basalt_storage::{Guid, Selection};
 use serde::{Deserialize, Serialize};
 
-/// A volume on another member, and what of it to take.
+/// Identifies a volume on another member, and the states to fetch.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct FetchOptions {
-    /// The volume.
     pub source: VolumeId,
-    /// Epoch under which that member owns it.
+    /// Epoch under which the source member owns the volume.
     pub epoch: Epoch,
     /// The target's epoch, for a move: the source then checks that the move is still in progress.
     pub target_epoch: Option<Epoch>,
-    /// What of it to take.
+    /// The states to fetch.
     pub selection: Selection,
-    /// Most bytes per second; `None` is unlimited.
+    /// Rate limit in bytes per second; `None` is unlimited.
     pub rate: Option<u64>,
 }
 
 /// Request of a receiver.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Request {
-    /// The volume.
+    /// The volume to send.
     pub source: VolumeId,
-    /// Epoch under which that member owns it.
+    /// Epoch under which the source member owns the volume.
     pub epoch: Epoch,
     /// The target's epoch, for a move.
     pub target_epoch: Option<Epoch>,
@@ -43,7 +42,8 @@ pub struct Request {
     pub snapshots: Vec<(SnapshotId, SnapshotId)>,
     /// States that the receiver has.
     pub have: Vec<Guid>,
-    /// States of the copy that the volume takes the place of. If that fails, the copy has to follow from one of them.
+    /// States of the existing copy that the volume replaces. If the transfer fails, the copy continues from one of
+    /// them.
     pub replaces: Vec<Guid>,
     /// Whether the receiver has content that it can describe.
     pub describes: bool,
@@ -51,7 +51,7 @@ pub struct Request {
     pub formats: Vec<String>,
     /// Id for the last state, if it comes as a native stream.
     pub last: SnapshotId,
-    /// Most bytes per second.
+    /// Rate limit in bytes per second.
     pub rate: Option<u64>,
 }
 
@@ -65,13 +65,13 @@ pub(crate) enum Answer {
 /// Why a volume is not sent.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Refusal {
-    /// The reason, for people.
+    /// The reason, as shown to users.
     pub why: String,
-    /// Whether it may pass by itself.
+    /// Whether the cause is temporary.
     pub passes: bool,
 }
 
-/// How the volume comes.
+/// The sender's plan for the transfer.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Offer {
     pub(crate) source: VolumeId,
@@ -90,9 +90,9 @@ pub(crate) struct Offer {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum Base {
     Nothing,
-    /// A state that both have.
+    /// A state that both ends have.
     Known(Guid),
-    /// What the receiver describes next.
+    /// The content that the receiver describes next.
     Described,
 }
 

@@ -5,7 +5,7 @@
 //!                      ^                                          |
 //!                      '------------------ Seen ------------------'
 //! ```
-//! On a new connection, each end says which chunk it expects. What has arrived is never sent again.
+//! On a new connection, each end announces which chunk it expects next. A received chunk is never sent again.
 
 use std::io;
 use std::sync::Arc;
@@ -22,10 +22,10 @@ use crate::pack::{Packing, pack, unpack};
 use crate::pipe::{Input, Output};
 use crate::window::{Due, Window};
 
-/// An end that has nothing to send says so at this interval.
-const BEAT: Duration = Duration::from_secs(15);
+/// Interval between keepalive frames while there is nothing to send.
+const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(15);
 /// A connection is lost if nothing arrives for this time.
-const SILENCE: Duration = Duration::from_secs(60);
+const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The connection's side of a session. Dropping it ends the streams.
 #[derive(Debug)]
@@ -55,8 +55,8 @@ impl Session {
         Hello { version: VERSION, session: self.id, next: self.window.received(), is_new: false, unpacks: false }
     }
 
-    /// Uses a connection on which the other end has greeted with `theirs`, until one of the two needs nothing more, or until it
-    /// breaks. May be cancelled.
+    /// Runs the session on a connection on which the other end has sent `theirs`, until either end is done or the
+    /// connection breaks. Cancel-safe.
     pub(crate) async fn run(&self, connection: impl AsyncRead + AsyncWrite + Send, theirs: Hello) -> io::Result<()> {
         if !self.window.has(theirs.next) {
             return Err(bad("requested a chunk that is not there"));
@@ -72,7 +72,7 @@ impl Session {
     async fn receive(&self, input: &mut (impl AsyncRead + Unpin)) -> io::Result<()> {
         let silent = || io::Error::new(io::ErrorKind::TimedOut, "the peer is not responding");
         loop {
-            match timeout(SILENCE, frame::read(input)).await.map_err(|_| silent())?? {
+            match timeout(IDLE_TIMEOUT, frame::read(input)).await.map_err(|_| silent())?? {
                 Frame::Chunk { number, bytes } => self.window.accept(number, bytes)?,
                 Frame::Packed { number, bytes } => self.window.accept(number, unpack(bytes).await?)?,
                 Frame::Seen(upto) => self.window.confirm(upto)?,
@@ -92,8 +92,8 @@ impl Session {
                     frame::write(out, &Frame::Seen(upto)).await?;
                 }
                 Due::Chunk(bytes) => {
-                    let (frame, length) = framed(next, bytes, theirs.unpacks && self.packing.is_on()).await;
-                    self.keep_rate(out, length).await?;
+                    let (frame, length) = chunk_frame(next, bytes, theirs.unpacks && self.packing.is_on()).await;
+                    self.throttle(out, length).await?;
                     frame::write(out, &frame).await?;
                     next += 1;
                 }
@@ -103,26 +103,26 @@ impl Session {
                 }
                 Due::Nothing => {
                     out.flush().await?;
-                    if timeout(BEAT, self.window.changed()).await.is_err() {
-                        self.beat(out).await?;
+                    if timeout(KEEPALIVE_INTERVAL, self.window.changed()).await.is_err() {
+                        self.send_keepalive(out).await?;
                     }
                 }
             }
         }
     }
 
-    /// Says that this end is still there.
-    async fn beat(&self, out: &mut (impl AsyncWrite + Unpin)) -> io::Result<()> {
+    /// Sends a keepalive frame.
+    async fn send_keepalive(&self, out: &mut (impl AsyncWrite + Unpin)) -> io::Result<()> {
         frame::write(out, &Frame::Seen(self.window.used())).await?;
         out.flush().await
     }
 
     /// Waits until the rate limit allows another chunk.
-    async fn keep_rate(&self, out: &mut (impl AsyncWrite + Unpin), length: usize) -> io::Result<()> {
+    async fn throttle(&self, out: &mut (impl AsyncWrite + Unpin), length: usize) -> io::Result<()> {
         let mut wait = self.limit.take(length);
         while !wait.is_zero() {
-            self.beat(out).await?;
-            let part = wait.min(BEAT);
+            self.send_keepalive(out).await?;
+            let part = wait.min(KEEPALIVE_INTERVAL);
             sleep(part).await;
             wait -= part;
         }
@@ -130,8 +130,8 @@ impl Session {
     }
 }
 
-/// The frame for a chunk, and the bytes of it that the rate limit counts.
-async fn framed(number: u64, chunk: Bytes, compress: bool) -> (Frame, usize) {
+/// Returns the frame for a chunk, and its size for the rate limit.
+async fn chunk_frame(number: u64, chunk: Bytes, compress: bool) -> (Frame, usize) {
     let packed = if compress { pack(chunk.clone()).await } else { None };
     let length = packed.as_ref().unwrap_or(&chunk).len();
     (packed.map_or(Frame::Chunk { number, bytes: chunk }, |bytes| Frame::Packed { number, bytes }), length)

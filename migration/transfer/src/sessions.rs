@@ -1,8 +1,8 @@
 //! The sessions in which this member sends volumes.
 //!
 //! ```text
-//!  connection --Hello--> known session: continues there, in place of the connection that it had
-//!                        new one:       a task that sends the volume, whatever becomes of the connection
+//!  connection --Hello--> known session: the connection replaces its previous one
+//!                        new one:       starts a task that sends the volume, and outlives the connection
 //!                        lost one:      Unknown: this program has been restarted, or the other end was away for too long
 //! ```
 
@@ -32,22 +32,22 @@ use crate::session::Session;
 use crate::window::Window;
 
 /// How long a session waits for a connection.
-const KEEP: Duration = Duration::from_secs(300);
+const RECONNECT_TIMEOUT: Duration = Duration::from_secs(300);
 /// How long a new connection may take to greet.
-const GREETING: Duration = Duration::from_secs(20);
+const GREETING_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// A connection, and the greeting of the other end.
-type Arrived = (Box<dyn Connection>, Hello);
+type GreetedConnection = (Box<dyn Connection>, Hello);
 
-type Open = BTreeMap<Uuid, mpsc::Sender<Arrived>>;
+type OpenSessions = BTreeMap<Uuid, mpsc::Sender<GreetedConnection>>;
 
 /// Sends volumes of this member, in any number of sessions.
 pub struct Sessions {
     library: Arc<dyn Library>,
     scratch: Scratch,
     supervisor: Supervisor,
-    open: Mutex<Open>,
-    /// The latest session for each volume that a receiver makes.
+    open: Mutex<OpenSessions>,
+    /// The latest session for each destination volume.
     latest: Mutex<BTreeMap<VolumeId, Weak<Window>>>,
 }
 
@@ -58,12 +58,12 @@ impl Debug for Sessions {
 }
 
 impl Sessions {
-    /// Without any session. `scratch` notes the snapshots that they take.
+    /// `scratch` records the temporary snapshots that the sessions take.
     pub fn new(library: Arc<dyn Library>, scratch: Scratch, supervisor: Supervisor) -> Arc<Self> {
         Arc::new(Sessions { library, scratch, supervisor, open: Mutex::default(), latest: Mutex::default() })
     }
 
-    fn lock(&self) -> MutexGuard<'_, Open> {
+    fn lock(&self) -> MutexGuard<'_, OpenSessions> {
         self.open.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -82,29 +82,32 @@ impl Sessions {
     }
 
     async fn greet(self: Arc<Self>, mut connection: Box<dyn Connection>) {
-        let Ok(Ok(Frame::Hello(hello))) = timeout(GREETING, frame::read(&mut *connection)).await else { return };
+        let Ok(Ok(Frame::Hello(hello))) = timeout(GREETING_TIMEOUT, frame::read(&mut *connection)).await else {
+            return;
+        };
         // The receiver tries again until the next run of this program answers.
         if self.supervisor.shutdown().is_cancelled() {
             return;
         }
         let session = if hello.version == VERSION { self.find(hello.session, hello.is_new) } else { None };
         match session {
-            // If it has just ended, the connection is dropped, and the next one learns it.
+            // If the session has just ended, the connection is dropped, and the next connection is answered with
+            // `Unknown`.
             Some(session) => drop(session.send((connection, hello)).await),
             None => {
                 let answer = async {
                     frame::write(&mut *connection, &Frame::Unknown).await?;
                     tokio::io::AsyncWriteExt::shutdown(&mut *connection).await
                 };
-                if let Ok(Err(error)) = timeout(GREETING, answer).await {
+                if let Ok(Err(error)) = timeout(GREETING_TIMEOUT, answer).await {
                     tracing::debug!(%error, "cannot notify a receiver that its session is unknown");
                 }
             }
         }
     }
 
-    /// The way to a session, which is begun if it may be.
-    fn find(self: &Arc<Self>, id: Uuid, is_new: bool) -> Option<mpsc::Sender<Arrived>> {
+    /// Returns the channel that passes connections to a session. Starts an unknown session if `is_new`.
+    fn find(self: &Arc<Self>, id: Uuid, is_new: bool) -> Option<mpsc::Sender<GreetedConnection>> {
         let mut open = self.lock();
         if !is_new || open.contains_key(&id) {
             return open.get(&id).cloned();
@@ -119,7 +122,7 @@ impl Sessions {
         Some(arrived)
     }
 
-    async fn run(&self, id: Uuid, connections: mpsc::Receiver<Arrived>) {
+    async fn run(&self, id: Uuid, connections: mpsc::Receiver<GreetedConnection>) {
         let (session, input, output) = Session::new(id);
         let limit = session.limit.clone();
         let packing = session.packing.clone();
@@ -130,20 +133,20 @@ impl Sessions {
                 () = window.ended() => {}
             }
         };
-        let (sent, ()) = tokio::join!(self.send((&limit, &packing), input, output), serving);
+        let (sent, ()) = tokio::join!(self.send(&limit, &packing, input, output), serving);
         if let Err(error) = sent {
             tracing::warn!(session = %id, error = chain(&error), "cannot finish sending a volume");
         }
     }
 
-    async fn send(&self, wire: (&Limit, &Packing), mut input: Input, output: Output) -> Result<(), Error> {
+    async fn send(&self, limit: &Limit, packing: &Packing, mut input: Input, output: Output) -> Result<(), Error> {
         let request: Request = input.message().await?;
         self.end_earlier(request.to, &output.window());
-        export::send(&*self.library, &self.scratch, wire, &request, (input, output)).await
+        export::send(&*self.library, &self.scratch, limit, packing, &request, input, output).await
     }
 
-    /// Ends the session that was to make the same volume. Its receiver was restarted and begins again, and must not wait
-    /// for a lock that is kept for itself.
+    /// Ends the earlier session for the same destination volume. Its receiver was restarted, and must not wait for a
+    /// lock that its own old session holds.
     fn end_earlier(&self, to: VolumeId, window: &Arc<Window>) {
         let mut latest = self.latest.lock().unwrap_or_else(PoisonError::into_inner);
         latest.retain(|_, window| window.strong_count() > 0);
@@ -155,14 +158,14 @@ impl Sessions {
     }
 }
 
-/// Uses one connection after the other, until the receiver needs nothing more or has been away for too long.
-async fn serve(session: Session, mut connections: mpsc::Receiver<Arrived>, shutdown: Shutdown) {
+/// Serves the session over successive connections, until the receiver is done or has been away for too long.
+async fn serve(session: Session, mut connections: mpsc::Receiver<GreetedConnection>, shutdown: Shutdown) {
     let mut next = None;
     loop {
         let arrived = match next.take() {
             Some(arrived) => Some(arrived),
             None => tokio::select! {
-                arrived = timeout(KEEP, connections.recv()) => arrived.ok().flatten(),
+                arrived = timeout(RECONNECT_TIMEOUT, connections.recv()) => arrived.ok().flatten(),
                 () = shutdown.cancelled() => None,
             },
         };
@@ -177,24 +180,24 @@ async fn serve(session: Session, mut connections: mpsc::Receiver<Arrived>, shutd
                 Err(_) if session.window.is_delivered() => return,
                 Err(error) => tracing::info!(session = %session.id, %error, "a transfer was interrupted; waiting for its receiver"),
             },
-            // The receiver has noticed first that the old one is lost.
+            // The receiver has noticed the loss of the old connection first, and has reconnected.
             Some(newer) = connections.recv() => next = Some(newer),
             () = shutdown.cancelled() => return,
         }
     }
 }
 
-/// The way to the volumes of this member.
+/// A link to the sessions of this member, within the process.
 #[derive(Debug)]
-pub struct Here(pub Arc<Sessions>);
+pub struct LocalLink(pub Arc<Sessions>);
 
-/// Bytes that a connection within this process holds.
-const BUFFER: usize = 1 << 20;
+/// Buffer size of an in-process connection, in bytes.
+const BUFFER_SIZE: usize = 1 << 20;
 
 #[async_trait]
-impl Link for Here {
+impl Link for LocalLink {
     async fn open(&self) -> io::Result<Box<dyn Connection>> {
-        let (near, far) = tokio::io::duplex(BUFFER);
+        let (near, far) = tokio::io::duplex(BUFFER_SIZE);
         self.0.accept(Box::new(far));
         Ok(Box::new(near))
     }

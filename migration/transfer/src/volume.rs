@@ -1,14 +1,14 @@
-//! Volumes that come from others: copies, moves and refreshes, of root volumes and of those that users have made.
+//! Copies, moves and refreshes of root volumes and storage volumes between the pools of the cluster.
 //!
 //! ```text
 //!   same pool ------------------------------------------> Streams::copy
-//!   another pool, or a refresh --migration::fetch--> Sessions of the owner --VolumeSender: checks, locks--> states
+//!   another pool, or a refresh --------fetch-------> Sessions of the owner --VolumeSender: checks, locks--> states
 //! ```
 //! **Invariants.** A volume is not restored, resized or destroyed while it is being sent: see [`Pools::lock`]. During a
 //! move the guest is down and stays down, because the owner's view shows the move before the first byte is sent.
 //!
-//! **Failure.** Nothing of a volume is visible before all of it has come. What a transfer takes for itself is noted in the
-//! state directory, and removed by the next run if this one is killed.
+//! **Failure.** No part of a volume is visible until all of it has arrived. The temporary snapshots of a transfer are
+//! recorded in the state directory, and removed by the next agent if this one is killed.
 //!
 //! [`Pools::lock`]: basalt_pools::Pools::lock
 
@@ -31,15 +31,15 @@ use basalt_runtime::{OnExit, Supervisor};
 use basalt_step::StepError;
 use basalt_storage::{Attached, NewVolume, Progress, Selection, Store};
 
-use crate::{FetchOptions, Here, Link, StreamFormat, Target};
+use crate::{FetchOptions, Link, LocalLink, StreamFormat, Target};
 
 pub use estimate::StandbyCopy;
 pub use moment::Moment;
 use request::VolumeRequest;
 pub use sender::{Freezer, VolumeSender};
 
-/// Time between two looks at volumes with leftovers that are in use.
-const LATER: Duration = Duration::from_secs(30);
+/// Interval between attempts to remove leftover snapshots from volumes that are in use.
+const CLEANUP_RETRY_INTERVAL: Duration = Duration::from_secs(30);
 
 /// What a member needs to fetch volumes and to send its own.
 #[derive(Debug, Clone)]
@@ -53,7 +53,7 @@ pub struct Context {
     pub clock: Clock,
 }
 
-/// A volume on any member, and what of it to take.
+/// Identifies a volume on any member, and the states to fetch.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Source {
     pub node: NodeId,
@@ -62,7 +62,7 @@ pub struct Source {
     /// Epoch under which that member owns the volume.
     pub epoch: Epoch,
     pub selection: Selection,
-    /// Whether its guest runs on, although the volume is being moved: more will change.
+    /// Whether this is a precopy round: the guest still runs, so more will change.
     pub runs: bool,
 }
 
@@ -75,12 +75,12 @@ pub trait VolumeTransport: Send + Sync + std::fmt::Debug {
     /// Has the owner of a group take the states for a round of standby copies.
     async fn capture(&self, owner: NodeId, request: &standby::RoundRequest) -> Result<(), StepError>;
 
-    /// Returns the way to the sessions of a member.
+    /// Returns a link to the sessions of a member.
     fn link(&self, owner: NodeId) -> Box<dyn Link>;
 }
 
-/// Makes volume `to` in the pool from a volume that lies on any member, this one included, in any pool. With `refresh`,
-/// the volume exists, and keeps its snapshots. It changes only once everything has come.
+/// Creates volume `to` in the pool from a volume on any member, this one included, in any pool. With `refresh`, the
+/// volume exists, and keeps its snapshots. It changes only once everything has arrived.
 ///
 /// The caller holds the lock of `to`, unless that is the source itself, which is being moved: then this takes the lock.
 /// It may be repeated after a crash or an error at any point. `progress` counts bytes of the volume, sent or not.
@@ -96,31 +96,44 @@ pub async fn bring(
     let view = ctx.cluster.view();
     let record = view.pools.get(pool);
     let _shown = ctx.pools.transfers.show(to.id, progress);
-    let ask = VolumeRequest::new(source, to);
-    let is_move = ask.target_epoch.is_some();
+    let volume_request = VolumeRequest::new(source, to);
+    let is_move = volume_request.target_epoch.is_some();
     if source.node == ctx.me && source.pool == *pool && !is_move && !refresh {
         let at_once = record.is_some_and(|pool| pool.kind.copies_at_once()) || store.has_layers(source.volume).await;
-        let _held = ctx.volume_sender.hold(&ask, at_once).await?;
-        ctx.volume_sender.stays(source.volume)?;
+        let _held = ctx.volume_sender.hold(&volume_request, at_once).await?;
+        ctx.volume_sender.check_not_moving(source.volume)?;
         return ctx.volume_sender.copy_in_pool(store, source.volume, &source.selection, to, progress).await;
     }
     // A storage volume that moves on its own gets a new id.
     if to.id == source.volume || view.volumes.get(&to.id).and_then(|new| new.copies()).is_some_and(|copy| copy.moves) {
         progress.mark_as_move();
     }
-    Ok(fetch(ctx, source, (store, pool), (to, refresh, StreamFormat::Any), progress).await?)
+    let destination = Destination { store, pool, to, refresh, way: StreamFormat::Any };
+    Ok(fetch(ctx, source, destination, progress).await?)
 }
 
-/// Fetches a volume, or with `refresh` what it is missing, in a session with its owner.
+/// The volume that [`fetch`] creates or refreshes.
+#[derive(Debug, Clone, Copy)]
+pub struct Destination<'a> {
+    pub store: &'a Store,
+    pub pool: &'a PoolName,
+    pub to: &'a NewVolume,
+    /// Whether the volume exists, and receives only the changes.
+    pub refresh: bool,
+    /// The accepted stream formats.
+    pub way: StreamFormat,
+}
+
+/// Fetches a volume, or its changes, in a session with its owner.
 pub async fn fetch(
     ctx: &Context,
     source: &Source,
-    (store, pool): (&Store, &PoolName),
-    (to, refresh, way): (&NewVolume, bool, StreamFormat),
+    destination: Destination<'_>,
     progress: &Progress,
 ) -> Result<Attached, crate::Error> {
+    let Destination { store, pool, to, refresh, way } = destination;
     let link: Box<dyn Link> = if source.node == ctx.me {
-        Box::new(Here(ctx.volume_sender.sessions()))
+        Box::new(LocalLink(ctx.volume_sender.sessions()))
     } else {
         ctx.transport.link(source.node)
     };
@@ -152,14 +165,15 @@ pub fn clean_up(ctx: &Context) {
         loop {
             let mut in_use = Vec::new();
             for (volume, snapshot) in noted {
-                // The transfer may have gone on, and may take hours. A guest must be able to start meanwhile.
+                // The transfer may have resumed, and may take hours. Waiting for the lock would keep a guest from
+                // starting.
                 let Some(_held) = pools.lock(volume).try_write() else {
                     in_use.push((volume, snapshot));
                     continue;
                 };
                 let open: Vec<Store> = pools.open().into_iter().map(|(_, store)| store).collect();
-                let is_all = open.len() == cluster.view().pools.len();
-                scratch.remove(volume, snapshot, &open, is_all).await;
+                let are_all_pools = open.len() == cluster.view().pools.len();
+                scratch.remove(volume, snapshot, &open, are_all_pools).await;
             }
             if in_use.is_empty() {
                 return;
@@ -167,7 +181,7 @@ pub fn clean_up(ctx: &Context) {
             noted = in_use;
             tokio::select! {
                 () = shutdown.cancelled() => return,
-                () = tokio::time::sleep(LATER) => {}
+                () = tokio::time::sleep(CLEANUP_RETRY_INTERVAL) => {}
             }
         }
     });

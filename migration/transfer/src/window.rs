@@ -1,7 +1,7 @@
 //! The two streams of a session, as both the application and the connection see them.
 //!
-//! **Invariants.** A chunk is kept until the other end has used it, so at most [`SIZE`] bytes are kept here, and at most as
-//! many are queued there. Nothing waits for the other stream: a queue that nobody reads holds up no confirmation.
+//! **Invariants.** A chunk is kept until the other end has read it, so at most [`WINDOW_SIZE`] bytes are kept here,
+//! and at most as many are queued there. The streams are independent: an unread queue delays no acknowledgement.
 
 use std::collections::VecDeque;
 use std::io;
@@ -12,10 +12,10 @@ use std::time::Duration;
 use bytes::Bytes;
 use tokio::sync::Notify;
 
-use crate::frame::{PAYLOAD, bad};
+use crate::frame::{MAX_PAYLOAD, bad};
 
-/// Bytes that are kept for the other end.
-const SIZE: usize = 16 << 20;
+/// Maximum number of unacknowledged bytes.
+const WINDOW_SIZE: usize = 16 << 20;
 
 #[derive(Debug, Default)]
 pub(crate) struct Window {
@@ -30,7 +30,7 @@ pub(crate) struct Window {
 struct State {
     /// Sent, or to be sent, and not confirmed yet.
     kept: VecDeque<Bytes>,
-    /// Number of the first of them.
+    /// Sequence number of the first chunk in `kept`.
     first: u64,
     kept_bytes: usize,
     /// Received, and not read yet.
@@ -40,7 +40,7 @@ struct State {
     received: u64,
     /// Number of chunks that have been read.
     used: u64,
-    /// Whether the application writes nothing more.
+    /// Whether the application has finished writing.
     is_written: bool,
     /// Whether the application needs nothing more of the other end.
     is_done: bool,
@@ -70,7 +70,7 @@ impl Window {
         if state.is_over {
             return Poll::Ready(Err(io::Error::new(io::ErrorKind::BrokenPipe, "the transfer has ended")));
         }
-        if state.kept_bytes < SIZE {
+        if state.kept_bytes < WINDOW_SIZE {
             return Poll::Ready(Ok(()));
         }
         state.writer = Some(cx.waker().clone());
@@ -85,7 +85,7 @@ impl Window {
         self.changed.notify_one();
     }
 
-    /// The application writes nothing more.
+    /// Records that the application has finished writing.
     pub(crate) fn written(&self) {
         self.lock().is_written = true;
     }
@@ -107,7 +107,7 @@ impl Window {
         Poll::Pending
     }
 
-    /// The application needs nothing more: the connection says so, and ends.
+    /// Records that the application needs nothing more. The connection then sends `Done`, and ends.
     pub(crate) fn done(&self) {
         self.lock().is_done = true;
         self.changed.notify_one();
@@ -126,7 +126,7 @@ impl Window {
     /// Waits until both streams have ended.
     pub(crate) async fn ended(&self) {
         loop {
-            // It is notified of events after this line.
+            // Register before checking the flag, so that no notification is missed.
             let ended = self.ended.notified();
             if self.lock().is_over {
                 return;
@@ -150,7 +150,8 @@ impl Window {
         }
     }
 
-    /// What to send on a connection that has had the chunks below `next`, and the confirmation of those below `reported`.
+    /// Returns what to send next on a connection that has carried the chunks below `next`, and has acknowledged those
+    /// below `reported`.
     pub(crate) fn due(&self, next: u64, reported: u64) -> io::Result<Due> {
         let state = self.lock();
         let place = next.checked_sub(state.first).ok_or_else(|| bad("acknowledges data that was never sent"))?;
@@ -179,7 +180,7 @@ impl Window {
         self.lock().used
     }
 
-    /// A number that grows with everything that arrives, here or there.
+    /// A counter that grows with each chunk that is received here or acknowledged by the other end.
     pub(crate) fn position(&self) -> u64 {
         let state = self.lock();
         state.first + state.received
@@ -202,7 +203,7 @@ impl Window {
         !state.kept.is_empty() || state.reader.is_some()
     }
 
-    /// Whether the other end has used everything that it will ever get.
+    /// Whether the application has finished writing, and the other end has acknowledged everything.
     pub(crate) fn is_delivered(&self) -> bool {
         let state = self.lock();
         state.is_written && state.kept.is_empty()
@@ -211,7 +212,7 @@ impl Window {
     /// Takes a chunk from the connection.
     pub(crate) fn accept(&self, number: u64, chunk: Bytes) -> io::Result<()> {
         let mut state = self.lock();
-        if number != state.received || state.queued_bytes > SIZE + PAYLOAD {
+        if number != state.received || state.queued_bytes > WINDOW_SIZE + MAX_PAYLOAD {
             return Err(bad("arrived out of order or too early"));
         }
         state.received += 1;
@@ -223,7 +224,7 @@ impl Window {
         Ok(())
     }
 
-    /// The other end has used all chunks below `upto`.
+    /// Drops the chunks below `upto`, which the other end has acknowledged.
     pub(crate) fn confirm(&self, upto: u64) -> io::Result<()> {
         let mut state = self.lock();
         while state.first < upto {

@@ -11,7 +11,7 @@ use basalt_model::{Epoch, SnapshotId, VolumeId};
 use basalt_runtime::{Shutdown, Supervisor};
 use basalt_storage::{Content, Guid, NewVolume, Origin, Point, Progress, Selection, Store};
 use basalt_transfer::{
-    Error, FetchOptions, Freeze, Here, Library, Refusal, Request, Scratch, Sessions, StreamFormat, Target,
+    Error, FetchOptions, Freeze, Library, LocalLink, Refusal, Request, Scratch, Sessions, StreamFormat, Target,
     VolumeExport, fetch,
 };
 use uuid::Uuid;
@@ -43,7 +43,7 @@ struct Bench {
     near: Store,
     exporter: Arc<Exporter>,
     far: Store,
-    link: Here,
+    link: LocalLink,
     scratch: Scratch,
     source: VolumeId,
     root: PathBuf,
@@ -60,7 +60,7 @@ impl Bench {
         let root = near.volumes.ensure(&made, Origin::Empty).await.unwrap().root().unwrap().path;
         let exporter = Arc::new(Exporter { store: near.clone(), replaced: Mutex::default() });
         let scratch = Scratch::new(dir.path().join("scratch"));
-        let link = Here(Sessions::new(exporter.clone(), scratch.clone(), Supervisor::new(Shutdown::new())));
+        let link = LocalLink(Sessions::new(exporter.clone(), scratch.clone(), Supervisor::new(Shutdown::new())));
         Bench { near, exporter, far, link, scratch, source, root, copy, _dir: dir }
     }
 

@@ -11,7 +11,7 @@ use basalt_runtime::{Shutdown, Supervisor};
 use basalt_storage::fake::FakeStore;
 use basalt_storage::{Attached, Content, NewVolume, Origin, Point, Progress, Selection, Store};
 use basalt_transfer::{
-    Error, FetchOptions, Freeze, Here, Library, Refusal, Request, Scratch, Sessions, StreamFormat, Target,
+    Error, FetchOptions, Freeze, Library, LocalLink, Refusal, Request, Scratch, Sessions, StreamFormat, Target,
     VolumeExport, fetch,
 };
 use tokio::sync::{Mutex, Notify};
@@ -67,11 +67,11 @@ impl Bench {
         Bench { exporter, far, scratch, source: source.id, _dir: dir }
     }
 
-    fn link(&self) -> Here {
-        Here(Sessions::new(self.exporter.clone(), self.scratch.clone(), Supervisor::new(Shutdown::new())))
+    fn link(&self) -> LocalLink {
+        LocalLink(Sessions::new(self.exporter.clone(), self.scratch.clone(), Supervisor::new(Shutdown::new())))
     }
 
-    async fn fetch(&self, link: &Here, to: &NewVolume, progress: &Progress) -> Result<Attached, Error> {
+    async fn fetch(&self, link: &LocalLink, to: &NewVolume, progress: &Progress) -> Result<Attached, Error> {
         let store = &self.far;
         let scratch = &self.scratch;
         let way = StreamFormat::Any;

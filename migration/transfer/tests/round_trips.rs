@@ -26,7 +26,8 @@ use basalt_storage::{
     Content, NewVolume, Origin, Point, Progress, Selection, StorageHost, Store, TreeView, open_pool, remove_pool,
 };
 use basalt_transfer::{
-    FetchOptions, Freeze, Here, Library, Refusal, Request, Scratch, Sessions, StreamFormat, Target, VolumeExport, fetch,
+    FetchOptions, Freeze, Library, LocalLink, Refusal, Request, Scratch, Sessions, StreamFormat, Target, VolumeExport,
+    fetch,
 };
 use futures_util::FutureExt;
 use rand::SeedableRng;
@@ -218,7 +219,7 @@ impl Case<'_> {
         };
         let scratch = Scratch::new(self.directory);
         let exporter = Arc::new(Exporter(self.near.clone(), freeze, Arc::default()));
-        let link = Here(Sessions::new(exporter.clone(), scratch.clone(), Supervisor::new(Shutdown::new())));
+        let link = LocalLink(Sessions::new(exporter.clone(), scratch.clone(), Supervisor::new(Shutdown::new())));
         let snapshots = self.states.iter().filter(|_| !is_move).map(|(id, _)| (*id, *id)).collect();
         let selection = Selection { point: Point::Now, snapshots };
         let options = FetchOptions { source: self.source, epoch: Epoch(1), target_epoch, selection, rate: None };
@@ -247,7 +248,7 @@ impl Case<'_> {
             assert_eq!(saved.base.is_some(), number > 0, "later backups are incremental");
             for store in [self.near, self.far] {
                 let to = self.volume();
-                repository.restore((series, guid), (store, &to), true, &progress).await.unwrap();
+                repository.restore(series, guid, store, &to, true, &progress).await.unwrap();
                 self.check("backup", store, to.id, Point::Now, number).await;
             }
         }
@@ -285,7 +286,7 @@ impl Case<'_> {
             for store in [self.near, self.far] {
                 let file = BackupFile::open(Box::new(Cursor::new(file.clone()))).await.unwrap();
                 let to = self.volume();
-                file.restore((store, what), &to, &contents, &progress).await.expect(what);
+                file.restore(store, what, &to, &contents, &progress).await.expect(what);
                 let points = contents.snapshots.iter().map(|snapshot| Point::Snapshot(snapshot.id));
                 for (number, point) in points.chain([Point::Now]).enumerate() {
                     self.check(what, store, to.id, point, number).await;

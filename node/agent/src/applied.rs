@@ -54,7 +54,7 @@ impl AppliedVersions {
     }
 }
 
-/// Running guests that may not follow their configuration yet.
+/// Running guests to which a configuration change may not have been applied yet.
 #[derive(Debug, Default)]
 pub(super) struct Guests(watch::Sender<Pending>);
 
@@ -62,7 +62,7 @@ pub(super) struct Guests(watch::Sender<Pending>);
 struct Pending {
     /// Version up to which changed guests are known.
     seen: Version,
-    /// Versions in which each guest may have changed since it last followed.
+    /// For each guest, the state versions whose changes may not have been applied to it yet.
     changed: BTreeMap<InstanceId, RangeInclusive<Version>>,
 }
 
@@ -71,8 +71,8 @@ impl Guests {
     pub(super) fn changed(&self, before: &StateView, now: &StateView, instances: &[InstanceId]) {
         self.0.send_modify(|pending| {
             for id in instances {
-                if !now.instances.get(id).is_some_and(has_to_follow) {
-                    // What it did not follow yet, it does not have to follow any more.
+                if !now.instances.get(id).is_some_and(accepts_live_changes) {
+                    // The guest is stopped or stopping, so its pending changes no longer need to be applied.
                     pending.changed.remove(id);
                     continue;
                 }
@@ -83,7 +83,7 @@ impl Guests {
         });
     }
 
-    /// Records that a guest follows `version`, or that its instance's task can do nothing more for that.
+    /// Records that `version` has been applied to a guest, or that the instance's task cannot apply more of it.
     pub(super) fn done(&self, id: InstanceId, version: Version) {
         self.0.send_if_modified(|pending| {
             let done = pending.changed.get(&id).is_some_and(|changed| *changed.end() <= version);
@@ -91,7 +91,7 @@ impl Guests {
         });
     }
 
-    /// Waits until this is done for all guests that `version` has changed.
+    /// Waits until [`Self::done`] has been called for every guest that `version` changed.
     pub(super) async fn follow(&self, version: Version) {
         let follow = |pending: &Pending| {
             pending.seen >= version && !pending.changed.values().any(|changed| changed.contains(&version))
@@ -101,9 +101,8 @@ impl Guests {
     }
 }
 
-/// Whether an instance has a guest that runs, and was not asked to end, for good or for a restart: that may take any
-/// time.
-fn has_to_follow(instance: &Instance) -> bool {
+/// Whether an instance has a running guest with no pending stop or restart, which could take arbitrarily long.
+fn accepts_live_changes(instance: &Instance) -> bool {
     let stays = match instance.phase() {
         Some(Phase::Running) => instance.run.intent == Intent::Frozen,
         Some(Phase::Frozen) => matches!(instance.run.intent, Intent::Running | Intent::Frozen),

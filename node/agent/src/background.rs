@@ -17,24 +17,24 @@ use tokio::sync::{Notify, oneshot, watch};
 use crate::{Agent, Context};
 
 /// Interval of each background task when nothing wakes it.
-const FULL_PASS: Duration = Duration::from_secs(30);
-/// Pause after the bridges have followed a change, and its increase for each instance: that work takes longer with their
-/// number, and must remain a small share of the time.
-const FOLLOW_PAUSE: Duration = Duration::from_millis(100);
-const FOLLOW_PAUSE_EACH: Duration = Duration::from_micros(400);
+const FULL_PASS_INTERVAL: Duration = Duration::from_secs(30);
+/// Pause after the bridges have been updated, and its increase per instance. The update takes longer with more
+/// instances, and must remain a small share of the time.
+const BRIDGE_UPDATE_PAUSE: Duration = Duration::from_millis(100);
+const BRIDGE_UPDATE_PAUSE_PER_INSTANCE: Duration = Duration::from_micros(400);
 /// How long an instance waits for a pool that was just defined.
-const NEW_POOL: Duration = Duration::from_secs(10);
+const NEW_POOL_TIMEOUT: Duration = Duration::from_secs(10);
 /// Pause between two checks of a shared pool during an outage.
 const OUTAGE_PAUSE: Duration = Duration::from_secs(1);
-/// A shared pool that takes so long to fail does not respond. One that fails faster has a fault that somebody has to fix.
+/// A shared pool whose check takes this long to fail is unresponsive. A faster failure needs an administrator.
 const STALLED_CHECK: Duration = Duration::from_secs(5);
 /// How long a pass over all pools waits for a pool that hangs.
-const SLOW_POOL: Duration = Duration::from_secs(20);
+const POOL_CHECK_TIMEOUT: Duration = Duration::from_secs(20);
 /// Same limit for the first pass after the host has booted: guests start in their configured order only from open
 /// pools, and a pool may be slow after a crash.
-const BOOT_POOL: Duration = Duration::from_secs(300);
+const BOOT_POOL_CHECK_TIMEOUT: Duration = Duration::from_secs(300);
 /// How long after its boot a host counts as still starting.
-const BOOT: Duration = Duration::from_secs(600);
+const BOOT_PERIOD: Duration = Duration::from_secs(600);
 
 /// Wake-up signals of the background tasks.
 #[derive(Debug)]
@@ -47,7 +47,7 @@ pub(super) struct BackgroundTasks {
     /// Never notified: only the timer triggers a full pass.
     everything: Notify,
     /// Signals that a storage pool was checked.
-    looked: watch::Sender<()>,
+    pool_checked: watch::Sender<()>,
 }
 
 impl BackgroundTasks {
@@ -58,7 +58,7 @@ impl BackgroundTasks {
             guests: Notify::new(),
             images: Notify::new(),
             everything: Notify::new(),
-            looked: watch::channel(()).0,
+            pool_checked: watch::channel(()).0,
         }
     }
 
@@ -83,17 +83,17 @@ impl BackgroundTasks {
     }
 
     /// Waits until this host has tried to open all pools of an instance.
-    pub(super) async fn pools_are_known(&self, ctx: &Context, id: basalt_model::InstanceId) {
-        let mut looked = self.looked.subscribe();
-        while unknown_shared_pool(ctx, &ctx.cluster.view(), id).is_some() && looked.changed().await.is_ok() {}
+    pub(super) async fn wait_for_shared_pools(&self, ctx: &Context, id: basalt_model::InstanceId) {
+        let mut pool_checked = self.pool_checked.subscribe();
+        while unknown_shared_pool(ctx, &ctx.cluster.view(), id).is_some() && pool_checked.changed().await.is_ok() {}
     }
 
-    /// Waits until the pool's state on this host is known, at most `NEW_POOL`: an instance may have arrived with its
-    /// pool.
-    pub(super) async fn pool_is_open(&self, ctx: &Context, pool: &Pool) {
-        let mut looked = self.looked.subscribe();
-        let known = async { while !ctx.pools.knows(pool) && looked.changed().await.is_ok() {} };
-        if tokio::time::timeout(NEW_POOL, known).await.is_err() {
+    /// Waits until the pool's state on this host is known, at most `NEW_POOL_TIMEOUT`: an instance may have arrived
+    /// with its pool.
+    pub(super) async fn wait_for_pool(&self, ctx: &Context, pool: &Pool) {
+        let mut pool_checked = self.pool_checked.subscribe();
+        let known = async { while !ctx.pools.has_tried_to_open(pool) && pool_checked.changed().await.is_ok() {} };
+        if tokio::time::timeout(NEW_POOL_TIMEOUT, known).await.is_err() {
             tracing::debug!(pool = %pool.name, "the storage pool is slow to open; continuing without it");
         }
     }
@@ -105,7 +105,7 @@ pub(super) fn unknown_shared_pool<'a>(
     view: &'a StateView,
     id: basalt_model::InstanceId,
 ) -> Option<&'a Pool> {
-    let mut unknown = view.pools.values().filter(|pool| pool.kind.is_shared() && !ctx.pools.knows(pool));
+    let mut unknown = view.pools.values().filter(|pool| pool.kind.is_shared() && !ctx.pools.has_tried_to_open(pool));
     let instance = view.instances.get(&id)?;
     unknown.find(|pool| {
         view.pool_of(id.into()).is_some_and(|root| root == pool.name)
@@ -115,7 +115,7 @@ pub(super) fn unknown_shared_pool<'a>(
 
 /// Returns how long the agent's first pass over the pools may take.
 pub(super) fn first_time_limit() -> Duration {
-    if host_info::uptime() < BOOT { BOOT_POOL } else { SLOW_POOL }
+    if host_info::uptime() < BOOT_PERIOD { BOOT_POOL_CHECK_TIMEOUT } else { POOL_CHECK_TIMEOUT }
 }
 
 /// Starts the tasks; they end with the agent.
@@ -125,7 +125,7 @@ pub(super) fn start(agent: &Arc<Agent>) {
         "storage pools",
         |background| &background.pools,
         |agent| async move {
-            agent.pools_pass(&agent.ctx.cluster.view(), SLOW_POOL).await;
+            agent.pools_pass(&agent.ctx.cluster.view(), POOL_CHECK_TIMEOUT).await;
         },
     );
     repeat(
@@ -179,7 +179,7 @@ pub(super) fn start(agent: &Arc<Agent>) {
                 }
                 agent.ctx.networks.applied.tunnels_updated(version);
                 let count = u32::try_from(agent.ctx.cluster.view().instances.len()).unwrap_or(u32::MAX);
-                let pause = tokio::time::sleep(FOLLOW_PAUSE + FOLLOW_PAUSE_EACH * count);
+                let pause = tokio::time::sleep(BRIDGE_UPDATE_PAUSE + BRIDGE_UPDATE_PAUSE_PER_INSTANCE * count);
                 tokio::select! {
                     () = agent.ctx.supervisor.shutdown().cancelled() => {}
                     () = pause => {}
@@ -236,7 +236,7 @@ impl Agent {
     /// Checks each storage pool in its own task, and waits at most `time_limit` for the local ones. A check that hangs
     /// continues in its task; the pools are checked again when it ends.
     pub(super) async fn pools_pass(self: &Arc<Self>, view: &StateView, time_limit: Duration) {
-        let looks = self.ctx.pools.concerned(view).into_iter().filter_map(|name| {
+        let checks = self.ctx.pools.names_to_reconcile(view).into_iter().filter_map(|name| {
             let try_lock_pool = self.ctx.pools.try_lock_pool(&name)?;
             let agent = Arc::clone(self);
             let view = view.clone();
@@ -249,7 +249,8 @@ impl Agent {
                         view.pools.get(&name).map(|pool| Pool { status: Default::default(), ..pool.clone() })
                     };
                     let now = agent.ctx.cluster.view();
-                    let is_replaced = agent.ctx.pools.replaced(&now, agent.ctx.me) && now.version != checked.version;
+                    let is_replaced =
+                        agent.ctx.pools.has_replaced_pool(&now, agent.ctx.me) && now.version != checked.version;
                     if definition(&now) != definition(&checked) || is_replaced {
                         agent.background.pools.notify_one();
                     }
@@ -259,9 +260,9 @@ impl Agent {
             let (done, ended) = oneshot::channel();
             self.ctx.supervisor.spawn("storage pool", OnExit::Log, async move {
                 let ctx = &agent.ctx;
-                ctx.pools.look(&ctx.cluster, ctx.me, &view, &name).await;
+                ctx.pools.reconcile(&ctx.cluster, ctx.me, &view, &name).await;
                 drop(try_lock_pool);
-                agent.background.looked.send_replace(());
+                agent.background.pool_checked.send_replace(());
                 if done.send(()).is_err() {
                     // The pass no longer waited for this check, and the pool's definition may have changed: check
                     // again.
@@ -270,7 +271,7 @@ impl Agent {
             });
             Some(ended)
         });
-        let all = futures_util::future::join_all(looks);
+        let all = futures_util::future::join_all(checks);
         if tokio::time::timeout(time_limit, all).await.is_err() {
             tracing::warn!("a storage pool is not responding; continuing with the others");
         }
@@ -283,8 +284,8 @@ impl Agent {
         loop {
             let view = ctx.cluster.view();
             let begun = Instant::now();
-            ctx.pools.look(&ctx.cluster, ctx.me, &view, name).await;
-            self.background.looked.send_replace(());
+            ctx.pools.reconcile(&ctx.cluster, ctx.me, &view, name).await;
+            self.background.pool_checked.send_replace(());
             let is_stalled = begun.elapsed() > STALLED_CHECK && ctx.pools.get(name).is_err();
             if !is_stalled && !ctx.pools.is_unresponsive(&ctx.cluster.view(), ctx.me, name) {
                 return view;
@@ -310,7 +311,7 @@ where
             tokio::select! {
                 () = shutdown.cancelled() => return,
                 () = wake(&agent.background).notified() => {}
-                () = tokio::time::sleep(FULL_PASS) => {}
+                () = tokio::time::sleep(FULL_PASS_INTERVAL) => {}
             }
             work(Arc::clone(&agent)).await;
         }

@@ -5,9 +5,8 @@
 //!     |                                  +--> plan --> execute --> pool, and then a report
 //!     '----> pool (this host) -----------+
 //! ```
-//! Guests attach volumes by themselves: see `device::volume`. While the content of a volume is replaced, no guest uses it:
-//! the cluster refuses requests for that, and a guest that starts by itself waits. The lock of the volume decides who was
-//! first.
+//! Guests attach volumes themselves: see `device::volume`. No guest uses a volume while its content is replaced: the
+//! cluster refuses such requests, and an automatic start waits. The volume's lock resolves races between the two.
 //!
 //! **Unknown volumes.** A pool may hold volumes that are unknown to the cluster, for example when its member returns
 //! after a forced removal. They are kept: they contain user data, and only a recovery can determine whose. Those that
@@ -39,7 +38,7 @@ use crate::volume::plan::requests;
 pub(super) struct Volumes {
     tasks: Tasks<VolumeId>,
     sizes: Sizes,
-    /// Volumes that the cluster does not know. `true`: the log says so, if they stay.
+    /// Volumes that the cluster does not know. The value is `true` once the warning has been logged.
     unknown: Mutex<BTreeMap<VolumeId, bool>>,
     /// Volumes that were deleted while this member was away, or that a move has left here, with their pools.
     leftovers: Mutex<BTreeMap<VolumeId, PoolName>>,
@@ -51,11 +50,11 @@ impl Volumes {
     }
 }
 
-/// A configuration whose size was given to its volume, or was refused for the reason.
-type Sized = (Generation, Result<(), StepError>);
+/// A configuration generation, and the result of applying its size to the volume.
+type ResizeOutcome = (Generation, Result<(), StepError>);
 
 #[derive(Debug, Default)]
-struct Sizes(watch::Sender<BTreeMap<VolumeId, Sized>>);
+struct Sizes(watch::Sender<BTreeMap<VolumeId, ResizeOutcome>>);
 
 impl Sizes {
     /// Whether a volume's size needs no action. A new volume has its size from the start, but it may not be in effect:
@@ -74,16 +73,14 @@ impl Sizes {
     }
 }
 
-/// Whether a member should have a volume in this pool.
-fn belongs(state: &ClusterState, me: NodeId, id: VolumeId, pool: &PoolName) -> bool {
+/// Whether member `me` should have volume `id` in this pool.
+fn belongs_on_member(state: &ClusterState, me: NodeId, id: VolumeId, pool: &PoolName) -> bool {
     state.volume_concerns(me, id) || state.keeps_standby(me, id, pool)
 }
 
 impl Agent {
     /// Waits until a volume of this member has the size that its configuration had at `generation`, or a later one.
-    ///
-    /// # Errors
-    /// The pool refuses the size, as when the volume holds more already.
+    /// Fails if the pool refuses the size, for example because the volume already holds more data.
     pub async fn resized(&self, id: VolumeId, generation: Generation) -> Result<(), StepError> {
         let settled = async {
             let mut sizes = self.volumes.sizes.0.subscribe();
@@ -140,7 +137,7 @@ impl Agent {
         }
     }
 
-    /// Wakes the tasks of all volumes here that have work. `found` are those that the pools hold.
+    /// Wakes the tasks of all local volumes that have work. `found` lists the volumes that exist in the pools.
     pub(super) fn volumes_pass(self: &Arc<Self>, found: BTreeSet<(VolumeId, PoolName)>) {
         let view = self.ctx.cluster.view();
         for volume in view.volumes.values().filter(|volume| volume.owner == self.ctx.me) {
@@ -148,16 +145,16 @@ impl Agent {
                 self.wake_volume(volume.id);
             }
         }
-        let strangers = found.into_iter().filter(|(id, pool)| !belongs(&view, self.ctx.me, *id, pool));
-        let (leftovers, strangers): (BTreeMap<_, _>, BTreeMap<_, _>) =
-            strangers.partition(|(id, _)| view.may_remove(*id, Epoch::default()));
+        let foreign_volumes = found.into_iter().filter(|(id, pool)| !belongs_on_member(&view, self.ctx.me, *id, pool));
+        let (leftovers, foreign_volumes): (BTreeMap<_, _>, BTreeMap<_, _>) =
+            foreign_volumes.partition(|(id, _)| view.may_remove(*id, Epoch::default()));
         self.volumes.leftovers().clone_from(&leftovers);
         leftovers.into_keys().for_each(|id| self.wake_volume(id));
         let mut unknown = self.volumes.unknown.lock().unwrap_or_else(PoisonError::into_inner);
-        let strangers: BTreeMap<VolumeId, bool> = strangers
+        let foreign_volumes: BTreeMap<VolumeId, bool> = foreign_volumes
             .into_iter()
             .map(|(id, pool)| {
-                // One that is being removed is not here at the next pass.
+                // Warn only at the second pass: a volume that is being removed is gone by then.
                 let reported = unknown.get(&id).copied();
                 if reported == Some(false) {
                     tracing::warn!(volume = %id, %pool, "the cluster does not know this volume; keeping it");
@@ -165,13 +162,13 @@ impl Agent {
                 (id, reported.is_some())
             })
             .collect();
-        *unknown = strangers;
+        *unknown = foreign_volumes;
     }
 }
 
 /// Returns the volumes of a member that have changed, or whose snapshots or backups have.
 fn changed<'a>(before: &StateView, now: &'a StateView, me: NodeId) -> Vec<&'a CustomVolume> {
-    // Almost all changes are of other objects. Tables that nobody has touched are compared at once.
+    // Almost all changes concern other objects, and unchanged tables compare in constant time.
     let is_same = before.volumes == now.volumes
         && before.volume_snapshots == now.volume_snapshots
         && before.backups == now.backups;

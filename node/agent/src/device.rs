@@ -14,7 +14,7 @@ use basalt_model::restriction::check_vm_directories;
 use basalt_step::StepError;
 
 use crate::Context;
-use crate::volatile::Drawn;
+use crate::volatile::VolatileChanges;
 pub(super) use source::{check as check_sources, check_interfaces};
 
 /// Devices of a guest, without its root disk.
@@ -24,7 +24,7 @@ pub(super) struct GuestDevices {
     pub(super) disks: Vec<Disk>,
     pub(super) files: Vec<DeviceFile>,
     pub(super) proxies: Vec<Proxy>,
-    /// What of its storage volumes are files.
+    /// Attached file system volumes.
     pub(super) volumes: Vec<volume::Files>,
     pub(super) missing: MissingDevices,
 }
@@ -32,17 +32,14 @@ pub(super) struct GuestDevices {
 /// Devices that this host cannot provide, and why.
 pub(super) type MissingDevices = Vec<(String, StepError)>;
 
-/// Builds the devices of an instance. Containers and virtual machines share profiles, so a profile's device is left out,
-/// as in Incus, if only the engine does not support it. An instance that `runs` keeps the names of its interfaces, and what
-/// it has of a pool that does not answer.
-///
-/// # Errors
-/// Names the instance's own device that the engine cannot provide.
+/// Builds the devices of an instance. Containers and VMs share profiles, so a profile's device that the engine does not
+/// support is skipped, as in Incus; such a device of the instance itself is an error. If the instance `runs`, it keeps
+/// its interface names and its volumes in unresponsive pools.
 pub(super) async fn build(
     ctx: &Context,
     view: &StateView,
     instance: &Instance,
-    drawn: &mut Drawn<'_>,
+    volatile_changes: &mut VolatileChanges<'_>,
     runs: bool,
 ) -> Result<GuestDevices, StepError> {
     let mut built = GuestDevices::default();
@@ -52,7 +49,7 @@ pub(super) async fn build(
     if runs {
         built.missing = nic::take_blocked(&mut devices, instance);
     }
-    let mut interfaces = nic::names(&devices, drawn);
+    let mut interfaces = nic::names(&devices, volatile_changes);
     for (name, device) in devices {
         let own = instance.spec.devices.contains_key(&name);
         let device = match device {
@@ -86,24 +83,24 @@ pub(super) async fn build(
             Device::Mount(mount) => {
                 disk::mount(&name, mount, directories.as_deref()).map(|disk| built.disks.extend(disk))
             }
-            // It needs values that are still to be recorded: see `instance::spec::cloud_init`.
+            // The cloud-init drive needs values that are not recorded yet: see `instance::spec::cloud_init`.
             Device::Drive(drive) if drive.is_for_cloud_init() => Ok(()),
-            // The engine makes it.
+            // The engine creates the guest agent's drive.
             Device::Drive(drive) if drive.is_for_agent() => Ok(()),
             Device::Drive(drive) => {
                 disk::drive(&name, drive, directories.as_deref()).map(|disk| built.disks.extend(disk))
             }
-            Device::Volume(disk) => volume::build(ctx, view, instance, (&name, disk), runs).await.map(|found| {
+            Device::Volume(disk) => volume::build(ctx, view, instance, &name, disk, runs).await.map(|found| {
                 let (disk, files) = found.unzip();
                 built.disks.extend(disk);
                 built.volumes.extend(files.flatten());
             }),
             Device::Nic(nic) => {
                 let inside = interfaces.remove(&name).unwrap_or_else(|| name.clone());
-                nic::build(ctx, view, (&name, nic), inside, drawn).await.map(|nic| built.nics.push(nic))
+                nic::build(ctx, view, &name, nic, inside, volatile_changes).await.map(|nic| built.nics.push(nic))
             }
             Device::Unix(file) => file::build(&name, file).map(|file| built.files.extend(file)),
-            // The host's firewall does its work: see `network::proxies`.
+            // NAT proxies are rules in the host's firewall: see `network::proxies`.
             Device::Proxy(proxy) if proxy.nat => Ok(()),
             Device::Proxy(proxy) => {
                 built.proxies.push(Proxy { device: name.clone(), settings: proxy.clone() });

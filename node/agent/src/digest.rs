@@ -1,4 +1,4 @@
-//! Which instances have to be looked at after a change of the cluster's state.
+//! Determines which instances need a pass after a change of the cluster's state.
 
 use std::collections::BTreeMap;
 
@@ -8,11 +8,11 @@ use basalt_model::{Epoch, Generation, InstanceId, NodeId, StateView};
 use crate::instance::desired;
 use crate::volume::plan::{SnapshotRequest, requests};
 
-/// Digest of the desired state of each instance on one member: an instance is looked at when its digest changes.
+/// Digest of the desired state of each instance on one member. An instance needs a pass when its digest changes.
 #[derive(Debug)]
 pub(super) struct Digests {
     me: NodeId,
-    held: BTreeMap<InstanceId, Digest>,
+    by_instance: BTreeMap<InstanceId, Digest>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -47,7 +47,7 @@ impl Digest {
 
 impl Digests {
     pub(super) fn of(view: &StateView, me: NodeId) -> Self {
-        Digests { me, held: view.concerning(me).map(|i| (i.id, Digest::of(view, i))).collect() }
+        Digests { me, by_instance: view.concerning(me).map(|i| (i.id, Digest::of(view, i))).collect() }
     }
 
     /// Returns the instances that are new, changed or gone in `now`, the state after `before`.
@@ -68,10 +68,10 @@ impl Digests {
     /// Updates the digest of one instance. Returns whether the instance needs a pass.
     fn refresh(&mut self, before: &StateView, now: &StateView, id: InstanceId) -> bool {
         let Some(instance) = now.instances.get(&id).filter(|instance| instance.placement.concerns(self.me)) else {
-            return self.held.remove(&id).is_some();
+            return self.by_instance.remove(&id).is_some();
         };
         let digest = Digest::of(now, instance);
-        let Some(mut held) = self.held.insert(id, digest.clone()) else { return true };
+        let Some(mut held) = self.by_instance.insert(id, digest.clone()) else { return true };
         if before.instances.get(&id).is_some_and(|old| is_idle_edit(old, instance)) {
             held.generation = digest.generation;
         }
@@ -79,8 +79,9 @@ impl Digests {
     }
 
     fn differing(&self, now: &Digests) -> Vec<InstanceId> {
-        let changed = now.held.iter().filter(|(id, digest)| self.held.get(*id) != Some(*digest)).map(|(id, _)| *id);
-        let gone = self.held.keys().filter(|id| !now.held.contains_key(*id)).copied();
+        let changed =
+            now.by_instance.iter().filter(|(id, digest)| self.by_instance.get(*id) != Some(*digest)).map(|(id, _)| *id);
+        let gone = self.by_instance.keys().filter(|id| !now.by_instance.contains_key(*id)).copied();
         changed.chain(gone).collect()
     }
 }
@@ -89,7 +90,7 @@ impl Digests {
 /// guest records the generation that it follows, so it needs a pass after any edit.
 fn is_idle_edit(old: &Instance, new: &Instance) -> bool {
     let is_idle = new.run.intent == Intent::Stopped && new.settled() && new.phase() == Some(Phase::Stopped);
-    is_idle && old.name == new.name && old.spec != new.spec && old.spec.is_same_but_for_notes(&new.spec)
+    is_idle && old.name == new.name && old.spec != new.spec && old.spec.is_same_except_user_metadata(&new.spec)
 }
 
 #[cfg(test)]

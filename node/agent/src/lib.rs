@@ -81,7 +81,7 @@ pub struct Context {
     pub vms: Arc<dyn VmTransport>,
     pub incoming_volumes: Arc<IncomingVolumes>,
     pub samples: Arc<Samples>,
-    /// When guests that other members may take over have to end, and who sees to it.
+    /// Lease deadlines of the guests that other members may take over.
     pub leases: Arc<Leases>,
     pub paused: Arc<Paused>,
     pub guard: Arc<Guard>,
@@ -111,13 +111,13 @@ pub struct Agent {
     guests: applied::Guests,
     ends: broadcast::Sender<instance::end::End>,
     /// Limits how many instances are worked on at once.
-    working: Semaphore,
-    /// Limits how many root volumes are made at once. Separate from `working`, because a slow image must not keep other
-    /// instances from stopping.
-    making: Semaphore,
+    step_permits: Semaphore,
+    /// Limits how many root volumes are made at once. Separate from `step_permits`, because a slow image must not
+    /// keep other instances from stopping.
+    creation_permits: Semaphore,
     /// Limits how many running guests get a new configuration at once. A change of their profile must not keep other
     /// instances from starting.
-    reconfiguring: Semaphore,
+    update_permits: Semaphore,
     background: background::BackgroundTasks,
     meter: network::traffic::Meter,
 }
@@ -125,7 +125,7 @@ pub struct Agent {
 impl Agent {
     /// Creates an agent that does nothing until [`Agent::run`].
     pub fn new(ctx: Context) -> Arc<Self> {
-        let at_once = (ctx.cpus as usize * 4).clamp(4, 32);
+        let concurrency = (ctx.cpus as usize * 4).clamp(4, 32);
         let agent = Arc::new(Agent {
             migration: migration::context(&ctx),
             meter: network::traffic::Meter::open(ctx.boot.file.with_file_name("traffic.json")),
@@ -138,9 +138,9 @@ impl Agent {
             restarts: Mutex::default(),
             guests: applied::Guests::default(),
             ends: broadcast::Sender::new(1024),
-            working: Semaphore::new(at_once),
-            making: Semaphore::new(at_once),
-            reconfiguring: Semaphore::new(at_once),
+            step_permits: Semaphore::new(concurrency),
+            creation_permits: Semaphore::new(concurrency),
+            update_permits: Semaphore::new(concurrency),
             background: background::BackgroundTasks::new(),
         });
         let freezer: Arc<dyn basalt_transfer::volume::Freezer> = agent.clone();
@@ -158,10 +158,12 @@ impl Agent {
     pub async fn run(self: Arc<Self>) {
         let (wakes, mut woken) = mpsc::channel(1024);
         for driver in self.ctx.drivers.all() {
-            self.pump(driver, wakes.clone());
+            self.forward_driver_events(driver, wakes.clone());
         }
         let shutdown = self.ctx.supervisor.shutdown().clone();
-        if let Some(overlay) = self.ctx.overlay.clone().filter(|_| self.ctx.host_network) {
+        if let Some(overlay) = self.ctx.overlay.clone()
+            && self.ctx.host_network
+        {
             let wakes = wakes.clone();
             let shutdown = shutdown.clone();
             let watching = async move { overlay.watch(wakes, shutdown).await };
@@ -197,11 +199,11 @@ impl Agent {
             tokio::select! {
                 () = shutdown.cancelled() => return,
                 changed = self.ctx.cluster.changed_since(view.version) => {
-                    if host_objects_changed(&view, &changed) || self.ctx.pools.replaced(&changed, self.ctx.me) {
+                    if host_objects_changed(&view, &changed) || self.ctx.pools.has_replaced_pool(&changed, self.ctx.me) {
                         self.background.host_changed();
                     }
                     self.background.state_changed();
-                    self.ctx.images.known(&changed);
+                    self.ctx.images.release_registered(&changed);
                     let removed = view.images.keys().any(|image| !changed.images.contains_key(image));
                     let instances = digests.follow(&view, &changed);
                     self.guests.changed(&view, &changed, &instances);
@@ -237,7 +239,7 @@ impl Agent {
     }
 
     /// Forwards a driver's events as wake-ups.
-    fn pump(&self, driver: &Arc<dyn InstanceDriver>, wakes: mpsc::Sender<InstanceId>) {
+    fn forward_driver_events(&self, driver: &Arc<dyn InstanceDriver>, wakes: mpsc::Sender<InstanceId>) {
         let Some(mut events) = driver.events() else { return };
         let shutdown = self.ctx.supervisor.shutdown().clone();
         self.ctx.supervisor.spawn("driver events", OnExit::Log, async move {
@@ -260,16 +262,13 @@ impl Agent {
         }
     }
 
-    /// Waits until the running guests here that `version` of the state has changed follow it. The reports on their
-    /// instances have the reasons of those that cannot.
+    /// Waits until the changes of state `version` have been applied to the running guests here. Failures are recorded
+    /// in the instances' reports.
     pub async fn guests_follow(&self, version: Version) {
         self.guests.follow(version).await;
     }
 
-    /// Checks that this host follows changes of networks.
-    ///
-    /// # Errors
-    /// It runs guests that the cluster does not know.
+    /// Checks that this host applies network changes. It does not while it runs guests that the cluster does not know.
     pub async fn check_follows_networks(&self) -> Result<(), String> {
         let unknown_guests = &self.ctx.networks.unknown_guests;
         // Before the first pass, guests can seem unknown only because the local state is not up to date.

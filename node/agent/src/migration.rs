@@ -79,11 +79,11 @@ impl basalt_migration::Agent for Agent {
     }
 
     async fn creation_permit(&self) -> Option<SemaphorePermit<'_>> {
-        self.making.acquire().await.ok()
+        self.creation_permits.acquire().await.ok()
     }
 
     async fn wait_for_pool(&self, pool: &Pool) {
-        self.background.pool_is_open(&self.ctx, pool).await;
+        self.background.wait_for_pool(&self.ctx, pool).await;
     }
 
     async fn vm_state_directory(&self, view: &StateView, instance: &Instance) -> Result<PathBuf, StepError> {
@@ -97,7 +97,7 @@ impl basalt_migration::Agent for Agent {
             ctx.networks.unknown_guests.check(ctx).await?;
             ctx.networks.ready_for(ctx, view, instance).await?;
             ctx.networks.admit(ctx, view, instance).await?;
-            ctx.networks.hold(ctx, view, instance).await?;
+            ctx.networks.apply_interface_rules(ctx, view, instance).await?;
         }
         let spec = spec::build(&self, view, instance, &wanted, Purpose::Start).await?;
         ctx.drivers.prepare(&spec).await?;

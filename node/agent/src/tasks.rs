@@ -1,4 +1,4 @@
-//! Tasks that look after one object each: an instance, or a storage volume.
+//! Tasks that each reconcile one object: an instance or a storage volume.
 //!
 //! ```text
 //!   wake --> pass --Again--> pass --Done--> sleep until the next wake
@@ -65,14 +65,10 @@ impl<K: Ord + Copy> Tasks<K> {
     }
 }
 
-/// Manages one object until shutdown, or until nothing is left of it here. An argument of `pass` indicates whether to
-/// tolerate a temporary problem.
-pub(super) async fn run<K, W, F>(
-    agent: Arc<Agent>,
-    tasks: fn(&Agent) -> &Tasks<K>,
-    (id, notify): (K, Arc<Notify>),
-    pass: W,
-) where
+/// Reconciles one object until shutdown, or until it no longer exists on this host. The `bool` argument of `pass` says
+/// whether a temporary failure may still be retried instead of being reported.
+pub(super) async fn run<K, W, F>(agent: Arc<Agent>, tasks: fn(&Agent) -> &Tasks<K>, id: K, notify: Arc<Notify>, pass: W)
+where
     K: Ord + Copy + Display,
     W: Fn(Arc<Agent>, K, bool) -> F,
     F: Future<Output = Pass>,
@@ -81,7 +77,7 @@ pub(super) async fn run<K, W, F>(
     let mut backoff = Backoff::new(Duration::from_millis(200), Duration::from_secs(30));
     // Start of the current temporary problem.
     let mut waits_since = None;
-    // It is logged once: after a boot it may last until somebody mounts a disk.
+    // Each error is logged only once: after a boot it may persist until somebody mounts a disk.
     let mut logged: Option<StepError> = None;
     loop {
         tokio::select! {
@@ -92,9 +88,9 @@ pub(super) async fn run<K, W, F>(
             if shutdown.is_cancelled() {
                 return;
             }
-            let patient = waits_since.is_none_or(|since: Instant| since.elapsed() < TIMEOUT);
+            let may_retry = waits_since.is_none_or(|since: Instant| since.elapsed() < TIMEOUT);
             // Boxed, or each idle task would keep the space of a pass: about 9 kB.
-            match Box::pin(pass(Arc::clone(&agent), id, patient)).await {
+            match Box::pin(pass(Arc::clone(&agent), id, may_retry)).await {
                 Pass::Again => {
                     (waits_since, logged) = (None, None);
                     backoff.reset();

@@ -1,4 +1,4 @@
-//! Values that are drawn once per instance and stored in its configuration as `volatile.*`.
+//! Values that are generated once per instance and stored in its configuration as `volatile.*`.
 
 use std::collections::BTreeMap;
 
@@ -6,18 +6,18 @@ use basalt_model::instance::Instance;
 
 /// New values for an instance. They must be recorded before anything is built from them.
 #[derive(Debug)]
-pub(super) struct Drawn<'a> {
+pub(super) struct VolatileChanges<'a> {
     pub(super) instance: &'a Instance,
     set: BTreeMap<String, Option<String>>,
 }
 
-impl<'a> Drawn<'a> {
+impl<'a> VolatileChanges<'a> {
     pub(super) fn new(instance: &'a Instance) -> Self {
-        Drawn { instance, set: BTreeMap::new() }
+        VolatileChanges { instance, set: BTreeMap::new() }
     }
 
-    /// Returns the instance's value, or draws a new one if it has none.
-    pub(super) fn draw(&mut self, key: &str, new: impl FnOnce() -> String) -> String {
+    /// Returns the instance's value, or generates a new one if it has none.
+    pub(super) fn get_or_generate(&mut self, key: &str, new: impl FnOnce() -> String) -> String {
         match self.instance.spec.config.get(key).filter(|value| !value.is_empty()) {
             Some(value) => value.clone(),
             None => {

@@ -35,36 +35,43 @@ use crate::{Controller, Wake};
 /// Time between two checks for a new minute.
 const PERIOD: Duration = Duration::from_secs(5);
 /// Seconds until a backup that has failed is requested again.
-const RETRY: u64 = 3600;
+const RETRY_DELAY_SECS: u64 = 3600;
 /// Minutes after which a backup that cannot begin raises a warning.
-const OVERDUE: u64 = 60;
+const OVERDUE_MINUTES: u64 = 60;
 /// Number of minutes in which a new leader looks for backups that were missed: a week.
-const LOOK_BACK: u64 = 7 * 24 * 60;
-/// Seconds that a trial restore may take, in any case: a week.
-const LONGEST_TRIAL: u64 = 7 * 86_400;
+const LOOK_BACK_MINUTES: u64 = 7 * 24 * 60;
+/// Seconds after which the leftovers of a backup verification are deleted even if its member is online: a week.
+const MAX_VERIFICATION_SECS: u64 = 7 * 86_400;
 
-/// Volume, and the target.
+/// A volume and its backup target.
 type Key = (VolumeId, BackupTargetName);
 
-/// Requests backups, and deletes what lost members tried some with.
+/// Requests scheduled backups, and deletes the leftovers of interrupted backup verifications.
 #[derive(Debug)]
 pub struct BackupSchedule {
     cluster: Arc<dyn Cluster>,
     clock: Clock,
     /// The last minute already handled.
-    done: u64,
+    last_minute: u64,
     /// Whether this member has just begun to lead.
-    is_new: bool,
+    is_new_leader: bool,
     /// Backups that could not begin yet, each with the first minute in which it may have fallen due.
-    put_off: BTreeMap<Key, u64>,
+    postponed: BTreeMap<Key, u64>,
     overdue: watch::Sender<Findings>,
 }
 
 impl BackupSchedule {
     /// Starts with the next minute.
     pub fn new(cluster: Arc<dyn Cluster>, clock: Clock) -> Self {
-        let done = clock.now().0 / MINUTE;
-        BackupSchedule { cluster, clock, done, is_new: false, put_off: BTreeMap::new(), overdue: Default::default() }
+        let last_minute = clock.now().0 / MINUTE;
+        BackupSchedule {
+            cluster,
+            clock,
+            last_minute,
+            is_new_leader: false,
+            postponed: BTreeMap::new(),
+            overdue: Default::default(),
+        }
     }
 
     /// Returns the warnings about backups that have been postponed for too long.
@@ -72,10 +79,10 @@ impl BackupSchedule {
         self.overdue.subscribe()
     }
 
-    /// Requests the backups that have fallen due between these minutes, and those that were put off.
+    /// Requests the backups that fell due between minutes `first` and `now`, and those that were postponed.
     pub async fn request_due(&mut self, view: &StateView, first: u64, now: u64) {
-        let put_off = std::mem::take(&mut self.put_off);
-        let since = |key: &Key| put_off.get(key).copied().unwrap_or(first);
+        let postponed = std::mem::take(&mut self.postponed);
+        let since = |key: &Key| postponed.get(key).copied().unwrap_or(first);
         let mut overdue = Findings::new();
         for (key, begin) in due(view, since, now) {
             let why = match self.cluster.propose(Command::BackupTarget(begin)).await {
@@ -88,7 +95,7 @@ impl BackupSchedule {
                     tracing::info!(%why, "scheduled backup skipped");
                     continue;
                 }
-                // If it has begun nevertheless, it is not due any more.
+                // If the proposal was committed nevertheless, the backup is no longer due at the next attempt.
                 Err(error) => {
                     tracing::warn!(%error, "cannot propose a scheduled backup; trying again");
                     error.to_string()
@@ -98,7 +105,7 @@ impl BackupSchedule {
             if let Some(cause) = overdue_cause(view, &key, since, now) {
                 overdue.insert(cause, format!("The backup to {} is overdue: {why}", key.1));
             }
-            self.put_off.insert(key, since);
+            self.postponed.insert(key, since);
         }
         self.overdue.send_replace(overdue);
     }
@@ -109,12 +116,14 @@ impl Controller for BackupSchedule {
     async fn pass(&mut self, view: &StateView) -> Wake {
         let now = self.clock.now();
         let minute = now.0 / MINUTE;
-        if minute > self.done {
-            self.done = minute;
-            let first = if std::mem::take(&mut self.is_new) { minute.saturating_sub(LOOK_BACK) } else { minute };
+        if minute > self.last_minute {
+            self.last_minute = minute;
+            let first =
+                if std::mem::take(&mut self.is_new_leader) { minute.saturating_sub(LOOK_BACK_MINUTES) } else { minute };
             self.request_due(view, first, minute).await;
-            let is_left = |node, created_at: Timestamp| !view.online(node) || created_at.plus_secs(LONGEST_TRIAL) < now;
-            for command in leftovers(view, is_left, now) {
+            let is_abandoned =
+                |node, created_at: Timestamp| !view.online(node) || created_at.plus_secs(MAX_VERIFICATION_SECS) < now;
+            for command in leftovers(view, is_abandoned, now) {
                 if let Err(error) = self.cluster.propose(command).await {
                     tracing::warn!(%error, "cannot delete the leftovers of a backup verification");
                 }
@@ -124,13 +133,13 @@ impl Controller for BackupSchedule {
     }
 
     fn lead(&mut self, _: u64) {
-        self.is_new = true;
+        self.is_new_leader = true;
     }
 
     fn follow(&mut self) {
         let over = self.clock.now().0.saturating_sub(PERIOD.as_micros() as u64) / MINUTE;
-        self.done = self.done.max(over);
-        self.put_off.clear();
+        self.last_minute = self.last_minute.max(over);
+        self.postponed.clear();
         self.overdue.send_replace(Findings::new());
     }
 }
@@ -152,11 +161,11 @@ fn due(view: &StateView, since: impl Fn(&Key) -> u64, now: u64) -> Vec<(Key, Bac
     due.collect()
 }
 
-/// Returns the cause that a failed backup has, if this one was already due [`OVERDUE`] minutes ago.
+/// Returns the cause for a backup failure warning, if this backup was already due [`OVERDUE_MINUTES`] minutes ago.
 fn overdue_cause(view: &StateView, key: &Key, since: u64, now: u64) -> Option<Cause> {
     let volume = view.volume(key.0)?;
     let schedule = instance::BACKUPS_SCHEDULE.of(&volume.config());
-    request(view, key.clone(), schedule, &(since..=now.checked_sub(OVERDUE)?))?;
+    request(view, key.clone(), schedule, &(since..=now.checked_sub(OVERDUE_MINUTES)?))?;
     Some(Cause {
         kind: Kind::BackupFailure,
         project: Some(volume.project().clone()),
@@ -186,16 +195,16 @@ fn request(
     }
     let first = *minutes.start();
     let now = *minutes.end();
-    // By this exact time, retention distinguishes it from a manual backup.
+    // Retention recognizes a scheduled backup by its time, which is an exact minute.
     let at = Timestamp(now * MINUTE);
     let last = series.and_then(|series| series.last.as_ref());
-    let again = last.is_some_and(|last| last.failed.is_some() && last.at.plus_secs(RETRY) <= at);
+    let is_retry_due = last.is_some_and(|last| last.failed.is_some() && last.at.plus_secs(RETRY_DELAY_SECS) <= at);
     let schedule = schedule.unwrap_or_else(|| target.schedule());
-    let is_named = |minute: u64| schedule.names(calendar::minute(Timestamp(minute * MINUTE)));
+    let is_scheduled = |minute: u64| schedule.names(calendar::minute(Timestamp(minute * MINUTE)));
     let created_at = view.volume(key.0)?.created_at();
     // A volume has missed no backup that was due before it existed.
     let since = first.max(last.map_or(created_at.0 / MINUTE, |last| last.at.0 / MINUTE + 1));
-    let is_due = again || (since..=now).rev().any(is_named);
+    let is_due = is_retry_due || (since..=now).rev().any(is_scheduled);
     let (volume, backup_target) = key.clone();
     let id = id(format!("{volume}/{backup_target}"), at);
     is_due.then_some((key, BackupTargetCommand::Begin { backup_target, volume, id, at }))

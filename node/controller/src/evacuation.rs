@@ -14,11 +14,11 @@ use basalt_scheduler::Destinations;
 use futures_util::future::join_all;
 
 use crate::health::Heartbeats;
-use crate::placement::knows;
+use crate::placement::knows_liveness;
 use crate::{Controller, Wake};
 
 /// Pause after a refusal: the obstacle, such as a snapshot being taken, usually clears within moments.
-const PAUSE: Duration = Duration::from_millis(500);
+const RETRY_DELAY: Duration = Duration::from_millis(500);
 /// Shortest time between two passes while nothing is evacuated.
 const IDLE_PAUSE: Duration = Duration::from_millis(50);
 
@@ -34,16 +34,16 @@ pub struct Evacuations {
 #[async_trait]
 impl Controller for Evacuations {
     async fn pass(&mut self, view: &StateView) -> Wake {
-        if !busy(view) {
+        if !has_evacuations(view) {
             // That check reads all members, which is too much for each commit of a large cluster.
             return Wake::on_change(Duration::from_secs(2)).pausing(IDLE_PAUSE);
         }
-        if knows(&self.heartbeats, view) {
+        if knows_liveness(&self.heartbeats, view) {
             let now = self.clock.now();
             let commands = basalt_scheduler::evacuations(view, &*self.heartbeats, &mut self.destinations, now);
             let outcomes = join_all(commands.into_iter().map(|c| propose(&*self.cluster, view, &self.clock, c))).await;
             if outcomes.contains(&false) {
-                return Wake::after(PAUSE);
+                return Wake::after(RETRY_DELAY);
             }
         }
         Wake::on_change(Duration::from_secs(2))
@@ -54,7 +54,7 @@ impl Controller for Evacuations {
     }
 }
 
-fn busy(view: &StateView) -> bool {
+fn has_evacuations(view: &StateView) -> bool {
     view.members.values().any(|m| m.order.is_some())
         || view.instances.unsettled().any(|i| i.pending.evacuation.is_some())
 }

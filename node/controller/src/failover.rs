@@ -1,4 +1,5 @@
-//! Has other members take over the instances of lost ones: see [`basalt_model::failover`] and [`basalt_migration::lease::rules`].
+//! Decides the failover of the instances of lost members: see [`basalt_model::failover`] and
+//! [`basalt_migration::lease::rules`].
 //!
 //! ```text
 //!  Begin: this leader decides now, and its members get leases
@@ -37,9 +38,9 @@ use basalt_runtime::clock::Clock;
 
 use crate::health::Heartbeats;
 use crate::{Controller, Wake};
-use stranded::{Stranded, cause, keep_known};
+use stranded::{Stranded, cause, keep_existing_message};
 
-/// Time between two looks at the leases.
+/// Interval between two checks of the leases.
 pub const PERIOD: Duration = Duration::from_millis(500);
 
 /// Decides about the instances of lost members.
@@ -57,7 +58,7 @@ pub struct Failover {
     pub takeovers: Takeovers,
 }
 
-/// An instance, the member that takes over, and the command that says so.
+/// An instance, the member that takes it over, and the command to propose.
 type Decision<'a> = (&'a Instance, NodeId, FailoverCommand);
 
 /// Finds the copies that members keep.
@@ -97,16 +98,16 @@ impl Controller for Failover {
 }
 
 /// Whether the leader moves the instance away from a lost owner.
-fn is_concerned(view: &StateView, instance: &Instance) -> bool {
+fn needs_failover(view: &StateView, instance: &Instance) -> bool {
     let Placement::On { node, .. } = instance.placement else { return false };
     let is_fenced = view.is_fenced(node) && !view.successors_of(instance).is_empty();
     (instance.is_to_run() && instance.is_guarded() || is_fenced)
-        && instance.made()
+        && instance.has_root_volume()
         && instance.run.intent != Intent::Deleted
 }
 
 impl Failover {
-    /// Begins a round, if that is due: this leader grants leases only after that. Returns whether decisions can be made.
+    /// Begins a failover round if due; leases are granted only afterwards. Returns whether decisions can be made.
     pub async fn begin(&mut self) -> bool {
         let term = self.round.term;
         let due = self.leases.grants().due(term, Instant::now());
@@ -117,7 +118,7 @@ impl Failover {
         let recorded = Duration::from_millis(self.cluster.view().failover.lease_ms);
         let longest = match due {
             Some(length) if self.has_begun => length,
-            // Leases that it has granted earlier in this term may be longer.
+            // Leases that this leader has granted earlier in the term may be longer.
             Some(length) => length.max(recorded),
             None => recorded,
         };
@@ -142,15 +143,16 @@ impl Failover {
         let now = Instant::now();
         // The leases come first: while all members have one, no instance is read.
         let expired = view.members.keys().copied().filter(|node| self.leases.grants().has_ended(*node, now));
-        let owners = expired.filter(|node| view.assigned_to(*node).any(|instance| is_concerned(view, instance)));
+        let owners = expired.filter(|node| view.assigned_to(*node).any(|instance| needs_failover(view, instance)));
         owners.filter(|node| self.leases.grants().take(*node, now)).collect()
     }
 
-    /// Has others take over, and warns of the instances that stay down. Some of these are `stranded` already.
+    /// Proposes failovers for the instances of the `lost` members, and warns about those that stay down. `stranded` has
+    /// the ones that are already known to stay down.
     async fn take_over(&mut self, view: &StateView, lost: &BTreeSet<NodeId>, mut stranded: Stranded) {
         let is_lost = |i: &&Instance| i.placement.owner().is_some_and(|(owner, _)| lost.contains(&owner));
         let instances: Vec<&Instance> =
-            view.instances.values().filter(is_lost).filter(|i| is_concerned(view, i)).collect();
+            view.instances.values().filter(is_lost).filter(|i| needs_failover(view, i)).collect();
         let ids: BTreeSet<InstanceId> = instances.iter().map(|instance| instance.id).collect();
         self.attempts.follow_fences(view.failover.fenced.keys().copied().collect());
         if self.attempts.rest(&ids, Instant::now()) {
@@ -217,13 +219,13 @@ impl Failover {
         copies
     }
 
-    /// The members may have leases again. What was decided about their instances is part of `version`.
+    /// Allows leases for the members again. `version` includes the decisions about their instances.
     fn allow(&self, lost: &BTreeSet<NodeId>, version: Version) {
         let mut grants = self.leases.grants();
         lost.iter().for_each(|node| grants.allow(*node, version));
     }
 
-    /// Returns who takes over the instances, and why nobody can.
+    /// Returns the failover decisions, and the reasons for the instances that no member can take over.
     fn decide<'a>(
         &self,
         view: &'a StateView,
@@ -233,7 +235,7 @@ impl Failover {
         let mut decisions = Vec::new();
         let mut stranded = Stranded::new();
         if lost.is_empty() {
-            // The scheduler would sum up all others.
+            // Skip the scheduler, which would sum up the resources of all other instances.
             return (decisions, stranded);
         }
         for (id, successor) in basalt_scheduler::successors(view, &*self.heartbeats, lost, copies) {
@@ -258,7 +260,7 @@ impl Failover {
 
     /// Brings the warnings in line with the instances that nobody can take over.
     async fn warn(&self, view: &StateView, mut stranded: Stranded) {
-        stranded.iter_mut().for_each(|(cause, message)| keep_known(view, cause, message));
+        stranded.iter_mut().for_each(|(cause, message)| keep_existing_message(view, cause, message));
         let fresh = || WarningId(uuid::Uuid::new_v4());
         let ours = |cause: &Cause| cause.kind == Kind::Failover;
         for command in warning::updates(view, &stranded, ours, self.clock.now(), fresh) {

@@ -1,7 +1,7 @@
 //! Heartbeats and answered calls, in the leader's memory, and the members' health derived from them.
 //!
-//! A member is healthy when others can use it: its heartbeats arrive, and its cluster port answers. One that is not is
-//! not necessarily dead: it is marked offline and gets no new instances, but its guests may still run. If only one
+//! A member is healthy when others can use it: its heartbeats arrive, and its cluster port answers. An unhealthy member
+//! is not necessarily dead: it is marked offline and gets no new instances, but its guests may still run. If only one
 //! direction fails, a warning names the address that does not answer.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -24,10 +24,10 @@ use crate::{Controller, Wake};
 /// Time between two passes.
 const PERIOD: Duration = Duration::from_secs(1);
 /// The shortest interval between two heartbeats of a member.
-pub const BEAT: Duration = Duration::from_secs(1);
-/// Members for each second of that interval: a heartbeat takes about 0.15 ms of the leader's CPU time.
+pub const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(1);
+/// The interval grows by one second for this many members: a heartbeat takes about 0.15 ms of the leader's CPU time.
 const BEATS_PER_SECOND: usize = 300;
-/// Least number of heartbeats during a lease, if their interval is longer than [`BEAT`].
+/// Least number of heartbeats during a lease, if their interval is longer than [`HEARTBEAT_INTERVAL`].
 const BEATS_PER_LEASE: u32 = 6;
 
 /// A port of a member that the leader calls.
@@ -63,7 +63,7 @@ struct Observations {
     /// Members whose program is below the feature level of the cluster.
     outdated: BTreeSet<NodeId>,
     leading_since: Option<Instant>,
-    /// By how much the [`interval`] exceeds [`BEAT`]. That time does not count towards the age of a load.
+    /// By how much the [`interval`] exceeds [`HEARTBEAT_INTERVAL`]. That time does not count towards the age of a load.
     slack: Duration,
 }
 
@@ -111,11 +111,11 @@ impl Heartbeats {
     }
 
     /// Records whether this member leads. Heartbeats of an earlier leadership do not count in a new one.
-    fn leads(&self, yes: bool) {
+    fn set_leading(&self, is_leading: bool) {
         let mut heard = self.lock();
-        if yes && heard.leading_since.is_none() {
+        if is_leading && heard.leading_since.is_none() {
             *heard = Observations { leading_since: Some(Instant::now()), ..Observations::default() };
-        } else if !yes {
+        } else if !is_leading {
             heard.leading_since = None;
         }
     }
@@ -133,7 +133,7 @@ impl Heartbeats {
 }
 
 /// A member without any heartbeat under this leader counts as unknown for this long, then as silent.
-const UNKNOWN: Duration = Duration::from_secs(2);
+const FIRST_HEARTBEAT_TIMEOUT: Duration = Duration::from_secs(2);
 
 impl Liveness for Heartbeats {
     fn load(&self, node: NodeId) -> Option<Load> {
@@ -142,7 +142,7 @@ impl Liveness for Heartbeats {
             Some((at, load)) => Some(Load { age: at.elapsed().saturating_sub(heard.slack), ..load.clone() }),
             None => {
                 let silence = heard.expected.get(&node)?.elapsed();
-                (silence > UNKNOWN).then(|| Load { age: silence * 2, ..Load::default() })
+                (silence > FIRST_HEARTBEAT_TIMEOUT).then(|| Load { age: silence * 2, ..Load::default() })
             }
         }
     }
@@ -159,8 +159,8 @@ pub struct MemberHealth {
 #[async_trait]
 impl Controller for MemberHealth {
     async fn pass(&mut self, view: &StateView) -> Wake {
-        self.heartbeats.leads(true);
-        self.heartbeats.lock().slack = interval(view) - BEAT;
+        self.heartbeats.set_leading(true);
+        self.heartbeats.lock().slack = interval(view) - HEARTBEAT_INTERVAL;
         self.update_health(view).await;
         self.update_warnings(view).await;
         self.remove_expired_tokens(view).await;
@@ -168,7 +168,7 @@ impl Controller for MemberHealth {
     }
 
     fn follow(&mut self) {
-        self.heartbeats.leads(false);
+        self.heartbeats.set_leading(false);
     }
 }
 
@@ -206,7 +206,7 @@ impl MemberHealth {
                 );
                 return Some((member.unreachable(), message));
             }
-            let message = one_way(me, member, &self.contact(member.id), threshold(view))?;
+            let message = describe_one_way_failure(me, member, &self.contact(member.id), threshold(view))?;
             Some((member.unreachable(), message))
         };
         let found = view.members.values().filter_map(blocked).collect();
@@ -244,10 +244,10 @@ pub fn threshold(view: &StateView) -> Duration {
     Duration::from_secs(keys::cluster::OFFLINE_THRESHOLD.of(&view.config))
 }
 
-/// The interval between the heartbeats of a member that does not vote: a multiple of [`BEAT`].
+/// The interval between the heartbeats of a member that does not vote: a multiple of [`HEARTBEAT_INTERVAL`].
 pub fn interval(view: &StateView) -> Duration {
     let longest = lease::rules::length(threshold(view)) / BEATS_PER_LEASE;
-    Duration::from_secs(longest.as_secs().min((view.members.len() / BEATS_PER_SECOND) as u64)).max(BEAT)
+    Duration::from_secs(longest.as_secs().min((view.members.len() / BEATS_PER_SECOND) as u64)).max(HEARTBEAT_INTERVAL)
 }
 
 /// Contact between the leader and a member.
@@ -278,11 +278,11 @@ fn new_health(member: &Member, contact: &Contact, threshold: Duration, clock: &C
 }
 
 /// Describes the direction that fails, if only one does.
-fn one_way(me: &Member, member: &Member, contact: &Contact, threshold: Duration) -> Option<String> {
+fn describe_one_way_failure(me: &Member, member: &Member, contact: &Contact, threshold: Duration) -> Option<String> {
     let blocked = Port::ALL.into_iter().zip(contact.unanswered).filter(|(_, time)| time.is_some_and(|t| t > threshold));
     let blocked: Vec<&str> = blocked.map(|(port, _)| port.address(member)).collect();
-    let one_way = !blocked.is_empty() && contact.heard && contact.silence <= threshold;
-    one_way.then(|| format!("{} cannot reach {}; heartbeats arrive", me.name, blocked.join(" and ")))
+    let is_one_way = !blocked.is_empty() && contact.heard && contact.silence <= threshold;
+    is_one_way.then(|| format!("{} cannot reach {}; heartbeats arrive", me.name, blocked.join(" and ")))
 }
 
 #[cfg(test)]
@@ -297,7 +297,7 @@ mod tests {
     #[test]
     fn a_member_that_has_just_joined_is_not_silent() {
         let heartbeats = Heartbeats::default();
-        heartbeats.leads(true);
+        heartbeats.set_leading(true);
         std::thread::sleep(Duration::from_millis(30));
         assert!(heartbeats.silence(NODE) < Duration::from_millis(20), "listening began just now");
         assert!(heartbeats.load(NODE).is_none(), "unknown, which is neither there nor gone");
@@ -326,7 +326,7 @@ mod tests {
         ] {
             assert_eq!(new_health(&online, &contact, LIMIT, &clock).is_some(), !usable, "{contact:?}");
             assert_eq!(new_health(&offline, &contact, LIMIT, &clock).is_some(), usable, "{contact:?}");
-            assert_eq!(one_way(&me, &online, &contact, LIMIT), warning);
+            assert_eq!(describe_one_way_failure(&me, &online, &contact, LIMIT), warning);
         }
         let unknown = contact(now, None, None);
         assert!(new_health(&online, &unknown, LIMIT, &clock).is_none(), "a new leader has not called it yet");
@@ -370,11 +370,11 @@ mod tests {
     #[test]
     fn a_new_leadership_knows_nothing_of_the_old_one() {
         let heartbeats = Heartbeats::default();
-        heartbeats.leads(true);
+        heartbeats.set_leading(true);
         heartbeats.record(NODE, Load::default());
         assert!(heartbeats.heard(NODE));
-        heartbeats.leads(false);
-        heartbeats.leads(true);
+        heartbeats.set_leading(false);
+        heartbeats.set_leading(true);
         assert!(!heartbeats.heard(NODE));
     }
 }

@@ -17,7 +17,7 @@ use crate::{Controller, Wake};
 const PERIOD: Duration = Duration::from_secs(60);
 /// How long a new leader waits before it queries image servers, in case leadership changes more often than the
 /// interval.
-const SETTLE: Duration = Duration::from_secs(300);
+const INITIAL_DELAY: Duration = Duration::from_secs(300);
 
 /// Expires and updates images.
 #[derive(Debug)]
@@ -41,7 +41,7 @@ impl ImageUpdates {
     fn schedule(&mut self, view: &StateView) {
         let Some(interval) = interval(view) else { return };
         let now = Instant::now();
-        if now >= *self.next.get_or_insert_with(|| now + SETTLE.min(interval)) {
+        if now >= *self.next.get_or_insert_with(|| now + INITIAL_DELAY.min(interval)) {
             self.next = Some(now + interval);
             self.round =
                 view.images.values().filter(|i| i.auto_update && i.update_source.is_some()).map(Image::id).collect();
@@ -66,7 +66,8 @@ impl Controller for ImageUpdates {
     }
 
     fn follow(&mut self) {
-        (self.next, self.round) = (None, Vec::new());
+        self.next = None;
+        self.round = Vec::new();
     }
 }
 
@@ -77,7 +78,7 @@ fn interval(view: &StateView) -> Option<Duration> {
 }
 
 async fn expire(tasks: &TaskContext, view: &StateView, now: Timestamp) {
-    for (image, unused_since) in unwanted(view.images.values(), |image| expiry(view, image), now) {
+    for (image, unused_since) in expired_images(view.images.values(), |image| expiry(view, image), now) {
         tracing::info!(%image, "removing an unused cached image");
         let command = ImageCommand::Expire { image, unused_since };
         if let Err(error) = tasks.cluster.propose(Command::Image(command)).await {
@@ -94,13 +95,13 @@ fn expiry(state: &basalt_model::ClusterState, image: &Image) -> u64 {
 }
 
 /// Returns cached images unused for their `days`, each with the start of that time; none for which that is 0.
-fn unwanted<'a>(
+fn expired_images<'a>(
     images: impl Iterator<Item = &'a Image> + 'a,
     days: impl Fn(&Image) -> u64 + 'a,
     now: Timestamp,
 ) -> impl Iterator<Item = (ImageKey, Timestamp)> + 'a {
-    let old = move |image: &&Image| days(image) > 0 && now >= image.wanted_at().plus_secs(days(image) * 86_400);
-    images.filter(|image| image.cached).filter(old).map(|image| (image.id(), image.wanted_at()))
+    let old = move |image: &&Image| days(image) > 0 && now >= image.last_use().plus_secs(days(image) * 86_400);
+    images.filter(|image| image.cached).filter(old).map(|image| (image.id(), image.last_use()))
 }
 
 #[cfg(test)]
@@ -138,7 +139,7 @@ mod tests {
             image("5", true, 5 * DAY, DAY),
         ];
         let gone = |days: u64, now: u64| -> Vec<char> {
-            let found = unwanted(images.iter(), |_| days, Timestamp(now));
+            let found = expired_images(images.iter(), |_| days, Timestamp(now));
             found.map(|(image, _)| image.name.as_str().chars().next().unwrap()).collect()
         };
         assert_eq!(gone(3, 4 * DAY), ['1', '5'], "a newer version inherits when its forerunner was used");

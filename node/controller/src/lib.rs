@@ -38,9 +38,9 @@ use basalt_model::{Cluster, StateView, Version};
 use basalt_runtime::Shutdown;
 
 /// How often a member checks whether it leads.
-const CHECK: Duration = Duration::from_millis(500);
-/// How long a leader decides without an answer from a quorum, unless its elections take longer.
-const DOUBT: Duration = Duration::from_secs(2);
+const LEADERSHIP_CHECK_INTERVAL: Duration = Duration::from_millis(500);
+/// How long a leader keeps deciding without an answer from a quorum, unless its election timeout is longer.
+const QUORUM_CONTACT_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// One kind of decision.
 #[async_trait]
@@ -112,7 +112,7 @@ async fn follow_and_lead(controller: &mut dyn Controller, cluster: &dyn Cluster)
                 controller.lead(term);
                 lead(controller, cluster, term).await;
             }
-            Some(_) | None => tokio::time::sleep(CHECK).await,
+            Some(_) | None => tokio::time::sleep(LEADERSHIP_CHECK_INTERVAL).await,
         }
     }
 }
@@ -135,22 +135,23 @@ async fn lead(controller: &mut dyn Controller, cluster: &dyn Cluster, term: u64)
         };
         tokio::select! {
             () = pass => {}
-            // A proposal that still waits would otherwise go to the next leader, which knows better.
-            () = deposed(cluster, term) => {}
+            // Cancel the pass: a pending proposal would otherwise be forwarded to the next leader, whose state is
+            // newer.
+            () = until_deposed(cluster, term) => {}
         }
     }
 }
 
-/// Returns the term in which this member leads. One that is cut off does not know whether it still does.
+/// Returns the term in which this member leads. `None` also for a leader that has lost contact with the quorum.
 fn leading(cluster: &dyn Cluster) -> Option<u64> {
     let standing = cluster.standing();
-    let is_confirmed = !standing.stale || standing.last_contact.is_some_and(|age| age < DOUBT);
+    let is_confirmed = !standing.stale || standing.last_contact.is_some_and(|age| age < QUORUM_CONTACT_TIMEOUT);
     (is_confirmed && standing.leader == Some(standing.me)).then_some(standing.term)
 }
 
-async fn deposed(cluster: &dyn Cluster, term: u64) {
+async fn until_deposed(cluster: &dyn Cluster, term: u64) {
     while leading(cluster) == Some(term) {
-        tokio::time::sleep(CHECK).await;
+        tokio::time::sleep(LEADERSHIP_CHECK_INTERVAL).await;
     }
 }
 

@@ -114,5 +114,5 @@ impl FailoverMetrics {
     }
 }
 
-/// Upper bounds for seconds without a guest. Its member's lease lasts for up to 20 seconds.
+/// Histogram buckets for the downtime of a failover in seconds. The lost member's lease lasts for up to 20 seconds.
 const DOWNTIMES: [f64; 9] = [5.0, 10.0, 15.0, 20.0, 25.0, 30.0, 45.0, 60.0, 300.0];

@@ -9,7 +9,7 @@ use basalt_model::command::InstanceCommand;
 use basalt_model::instance::{Instance, LiveStage};
 use basalt_model::port::Liveness;
 use basalt_model::{Cluster, Command, Epoch, InstanceId, ProposeError, StateView};
-use basalt_scheduler::{Choice, choice, migration_id};
+use basalt_scheduler::{Choice, choice, move_request};
 
 use crate::health::Heartbeats;
 use crate::{Controller, Wake};
@@ -69,7 +69,7 @@ fn next(
     let id = instance.id;
     let target_epoch = moving.target_epoch;
     match moving.to {
-        None => match choice(view, liveness, &migration_id(view, instance)?) {
+        None => match choice(view, liveness, &move_request(view, instance)?) {
             Ok(Choice { node, why }) => Some(InstanceCommand::Choose { id, epoch: target_epoch, node, why }),
             Err(why) if why.passing() && may_wait(id, target_epoch) => None,
             Err(why) => Some(InstanceCommand::AbortMove { id, target_epoch, reason: why.to_string() }),

@@ -45,7 +45,7 @@ pub type Findings = BTreeMap<Cause, String>;
 #[derive(Debug)]
 pub struct LogicalNetworks {
     cluster: Arc<dyn Cluster>,
-    outside: Outside,
+    dependencies: Dependencies,
     /// The term in which this member leads; the database refuses a leader of an earlier one.
     term: u64,
     work: Option<Work>,
@@ -53,7 +53,7 @@ pub struct LogicalNetworks {
 
 /// The database, and the consumers of results.
 #[derive(Debug)]
-struct Outside {
+struct Dependencies {
     connect: Connect,
     metrics: NetworkMetrics,
     findings: watch::Sender<Findings>,
@@ -70,7 +70,12 @@ impl LogicalNetworks {
         findings: watch::Sender<Findings>,
         written: Arc<Written>,
     ) -> Self {
-        LogicalNetworks { cluster, outside: Outside { connect, metrics, findings, written }, work: None, term: 0 }
+        LogicalNetworks {
+            cluster,
+            dependencies: Dependencies { connect, metrics, findings, written },
+            work: None,
+            term: 0,
+        }
     }
 }
 
@@ -82,7 +87,7 @@ impl Controller for LogicalNetworks {
         if allocate(&*self.cluster, &view).await {
             view = self.cluster.view();
         }
-        let pause = work.look(&self.outside, &view, self.term).await;
+        let pause = work.look(&self.dependencies, &view, self.term).await;
         // Changes made close together are written together: each transaction costs northd some time.
         Wake::on_change(PERIOD).pausing(pause).since(view.version)
     }
@@ -100,8 +105,8 @@ impl Controller for LogicalNetworks {
 
     fn follow(&mut self) {
         self.work = None;
-        self.outside.written.forget();
-        self.outside.findings.send_if_modified(|found| !std::mem::take(found).is_empty());
+        self.dependencies.written.forget();
+        self.dependencies.findings.send_if_modified(|found| !std::mem::take(found).is_empty());
     }
 }
 

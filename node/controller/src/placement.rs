@@ -17,13 +17,13 @@ use crate::metrics::SchedulerMetrics;
 use crate::{Controller, Wake};
 
 /// Maximum number of instances placed in one pass; their proposals share a few disk writes.
-const BATCH: usize = 256;
+const BATCH_SIZE: usize = 256;
 
 /// Seconds after its creation during which an instance is not refused for a temporary reason, such as a pool that is
 /// being created or a member that has just fallen silent. It waits as long for the free space of its pool to be known.
-const TIMEOUT: u64 = 8;
+const GRACE_PERIOD_SECS: u64 = 8;
 /// How long a new leader waits for the first heartbeats before it places anything: it does not know yet who is offline.
-const LISTEN: Duration = Duration::from_millis(2500);
+const HEARTBEAT_WAIT: Duration = Duration::from_millis(2500);
 
 /// Places instances.
 #[derive(Debug)]
@@ -38,10 +38,10 @@ pub struct InstancePlacement {
 #[async_trait]
 impl Controller for InstancePlacement {
     async fn pass(&mut self, view: &StateView) -> Wake {
-        if !waits(view) {
+        if !has_unplaced(view) {
             return Wake::on_change(Duration::from_secs(2));
         }
-        if knows(&self.heartbeats, view) {
+        if knows_liveness(&self.heartbeats, view) {
             let _timer = self.metrics.pass_seconds.start_timer();
             self.metrics.passes.inc();
             self.place(view).await;
@@ -54,21 +54,22 @@ impl Controller for InstancePlacement {
     }
 }
 
-fn waits(view: &StateView) -> bool {
+fn has_unplaced(view: &StateView) -> bool {
     view.instances.unsettled().any(|i| matches!(i.placement, Placement::Unplaced { refused: None }))
 }
 
 /// Whether the leader knows which members are up: all have sent a heartbeat, or have had time to.
-pub(super) fn knows(heartbeats: &Heartbeats, view: &StateView) -> bool {
+pub(super) fn knows_liveness(heartbeats: &Heartbeats, view: &StateView) -> bool {
     let all_heard = || view.members.keys().all(|node| !view.online(*node) || heartbeats.heard(*node));
-    heartbeats.leading_for().is_some_and(|time| time > LISTEN || all_heard())
+    heartbeats.leading_for().is_some_and(|time| time > HEARTBEAT_WAIT || all_heard())
 }
 
 /// Returns at most one decision per waiting instance. While the instance is new, refusals for temporary reasons are held
 /// back, and so are choices that were made without knowing the free space.
 fn decisions(ledger: &mut Ledger, view: &StateView, heartbeats: &Heartbeats, now: Timestamp) -> Vec<Decision> {
-    let mut decisions = basalt_scheduler::next_placements_with(ledger, view, heartbeats, BATCH);
-    let young = |id: &InstanceId| view.instances.get(id).is_some_and(|i| now < i.created_at.plus_secs(TIMEOUT));
+    let mut decisions = basalt_scheduler::next_placements_with(ledger, view, heartbeats, BATCH_SIZE);
+    let young =
+        |id: &InstanceId| view.instances.get(id).is_some_and(|i| now < i.created_at.plus_secs(GRACE_PERIOD_SECS));
     decisions.retain(|decision| match decision {
         Decision::Place { id, node, .. } => !(young(id) && is_space_unknown(view, heartbeats, *id, *node)),
         Decision::Refuse { id, passing, .. } => !(*passing && young(id)),
@@ -150,7 +151,7 @@ mod tests {
         assert_matches!(decide(0)[..], [], "there is no heartbeat yet");
         heartbeats.record(node, Load::default());
         assert_matches!(decide(0)[..], [], "the heartbeat lacks the pool");
-        assert_matches!(decide(TIMEOUT)[..], [Decision::Place { .. }]);
+        assert_matches!(decide(GRACE_PERIOD_SECS)[..], [Decision::Place { .. }]);
         report_free(38 << 30);
         assert_matches!(decide(0)[..], [Decision::Refuse { .. }]);
         report_free(70 << 30);

@@ -33,11 +33,12 @@ pub(super) fn causes(view: &StateView, at: Timestamp) -> BTreeMap<Cause, String>
     for one in view.ready_volumes().filter_map(scheduled) {
         let of_backups = one.cause("backups");
         let of_snapshots = one.cause("snapshots");
-        if let Some(why) = one.no_backups(view) {
+        if let Some(why) = one.backup_obstacle(view) {
             found.insert(of_backups, format!("Scheduled backups are not created: {why}"));
         }
         if SNAPSHOTS_SCHEDULE.of(&one.config).is_some_and(|schedule| schedule.has_times() || schedule.at_start) {
-            let reported = one.no_snapshots(view, at).map(|why| format!("Scheduled snapshots are not taken: {why}"));
+            let reported =
+                one.snapshot_obstacle(view, at).map(|why| format!("Scheduled snapshots are not taken: {why}"));
             let reported = reported.or_else(|| one.failed_snapshot(view, open.get(&of_snapshots).copied()));
             found.extend(reported.map(|reported| (of_snapshots, reported)));
         }
@@ -47,7 +48,10 @@ pub(super) fn causes(view: &StateView, at: Timestamp) -> BTreeMap<Cause, String>
 
 fn scheduled(volume: Volume<'_>) -> Option<Scheduled<'_>> {
     let keys = [BACKUPS_SCHEDULE.name(), BACKUPS_TARGET.name(), SNAPSHOTS_SCHEDULE.name()];
-    let (owner, _) = volume.owner().filter(|_| keys.iter().any(|key| volume.config_value(key).is_some()))?;
+    let (owner, _) = volume.owner()?;
+    if !keys.iter().any(|key| volume.config_value(key).is_some()) {
+        return None;
+    }
     Some(Scheduled { volume, owner, config: volume.config() })
 }
 
@@ -65,7 +69,7 @@ impl Scheduled<'_> {
         Some(format!("member {} is offline", member.name))
     }
 
-    fn no_backups(&self, view: &StateView) -> Option<String> {
+    fn backup_obstacle(&self, view: &StateView) -> Option<String> {
         let Some(target) = BACKUPS_TARGET.of(&self.config) else {
             let has_schedule = BACKUPS_SCHEDULE.of(&self.config).is_some_and(|schedule| schedule.has_times());
             return has_schedule.then(|| format!("{BACKUPS_TARGET} is not set: set it, or unset {BACKUPS_SCHEDULE}"));
@@ -81,10 +85,10 @@ impl Scheduled<'_> {
             return Some(format!("there is no backup target {target}: create it, or change {BACKUPS_TARGET}"));
         }
         let is_waiting = view.series.get(&(self.volume.id, target)).is_some_and(|series| series.current.is_some());
-        self.offline(view).filter(|_| is_waiting)
+        if is_waiting { self.offline(view) } else { None }
     }
 
-    fn no_snapshots(&self, view: &StateView, at: Timestamp) -> Option<String> {
+    fn snapshot_obstacle(&self, view: &StateView, at: Timestamp) -> Option<String> {
         if !are_allowed(view, self.volume.project()) {
             let project = self.volume.project();
             return Some(format!(
@@ -99,11 +103,12 @@ impl Scheduled<'_> {
             ));
         }
 
-        // Without the reason, which may hold the time: each new message would be a write to the log.
+        // Omit the cause, which may contain the time: each changed message would be a write to the Raft log.
         match (snapshot_name::name(self.volume, at), snapshot_name::expiry(self.volume, at)) {
             (Err(_), _) => Some("snapshots.pattern does not produce a valid name: change it".into()),
             (_, Err(_)) => Some("snapshots.expiry is not valid: change it".into()),
-            (Ok(_), Ok(_)) => self.offline(view).filter(|_| is_active(self.volume)),
+            (Ok(_), Ok(_)) if is_active(self.volume) => self.offline(view),
+            (Ok(_), Ok(_)) => None,
         }
     }
 

@@ -35,12 +35,12 @@ fn hand_over(view: &ClusterState, volume: &CustomVolume) -> Option<VolumeCommand
     let pool = view.pools.get(&volume.pool).filter(|pool| pool.kind.is_shared())?;
     let serves = |node: NodeId| view.online(node) && view.members.get(&node).is_some_and(|m| m.duty == Duty::Active);
     // Content that is still arriving is sent to its present holder.
-    let is_filled = volume.stage == Stage::Pending && view.online(volume.owner);
-    if serves(volume.owner) || is_filled || view.user_on_holder(volume).is_some() {
+    let is_being_filled = volume.stage == Stage::Pending && view.online(volume.owner);
+    if serves(volume.owner) || is_being_filled || view.user_on_holder(volume).is_some() {
         return None;
     }
     let others = view.members.keys().copied().filter(|node| serves(*node) && pool.is_ready_on(*node));
-    // By the volume's id, so that they spread.
+    // Hash the volume's id with each member's, so that volumes are spread over the members.
     let to = others.max_by_key(|node| volume.id.0.as_u64_pair().1.wrapping_mul(2 * node.0 + 1))?;
     Some(VolumeCommand::Hand { id: volume.id, epoch: volume.epoch, to })
 }

@@ -13,8 +13,8 @@ use crate::{Controller, Wake};
 
 /// Time between two passes.
 const PERIOD: Duration = Duration::from_secs(20);
-/// Seconds to keep the record of a failed one, for clients that wait for it.
-const FAILED: u64 = 300;
+/// Seconds to keep the record of a failed snapshot or backup, for clients that wait for it.
+const FAILURE_RETENTION_SECS: u64 = 300;
 
 /// Deletes snapshots and backups.
 #[derive(Debug)]
@@ -44,14 +44,15 @@ impl Controller for SnapshotExpiry {
 }
 
 fn due(view: &StateView, now: Timestamp) -> Vec<Command> {
-    let is_over = |stage: &Stage, created_at: Timestamp, expires_at: Timestamp| match stage {
+    let is_expired = |stage: &Stage, created_at: Timestamp, expires_at: Timestamp| match stage {
         Stage::Ready => expires_at != Timestamp::NEVER && expires_at <= now,
-        Stage::Failed { .. } => created_at.plus_secs(FAILED) <= now,
+        Stage::Failed { .. } => created_at.plus_secs(FAILURE_RETENTION_SECS) <= now,
         Stage::Pending | Stage::Deleting | Stage::Receiving | Stage::Former => false,
     };
-    let snapshots = view.all_snapshots().filter(|s| is_over(&s.stage, s.created_at, s.expires_at));
+    let snapshots = view.all_snapshots().filter(|s| is_expired(&s.stage, s.created_at, s.expires_at));
     let snapshots = snapshots.filter_map(|s| Some(view.volume(s.volume)?.delete_snapshot(s.id)));
-    let backups = view.backups.values().filter(|backup| is_over(&backup.stage, backup.created_at, backup.expires_at));
+    let backups =
+        view.backups.values().filter(|backup| is_expired(&backup.stage, backup.created_at, backup.expires_at));
     let backups = backups.map(|backup| BackupCommand::Delete { volume: backup.volume, id: backup.id });
     snapshots.chain(backups.map(Command::Backup)).collect()
 }

@@ -25,26 +25,26 @@ pub struct SnapshotSchedule {
     cluster: Arc<dyn Cluster>,
     clock: Clock,
     /// The last minute already handled.
-    done: u64,
+    last_minute: u64,
     /// Volumes whose snapshots have fallen due and could not be requested yet.
-    put_off: BTreeSet<VolumeId>,
+    postponed: BTreeSet<VolumeId>,
 }
 
 impl SnapshotSchedule {
     /// Starts with the next minute.
     pub fn new(cluster: Arc<dyn Cluster>, clock: Clock) -> Self {
-        let done = clock.now().0 / MINUTE;
-        SnapshotSchedule { cluster, clock, done, put_off: BTreeSet::new() }
+        let last_minute = clock.now().0 / MINUTE;
+        SnapshotSchedule { cluster, clock, last_minute, postponed: BTreeSet::new() }
     }
 
-    /// Requests the snapshots of the minute that begins at `at`, and those that were put off.
+    /// Requests the snapshots of the minute that begins at `at`, and those that were postponed.
     async fn request_due(&mut self, view: &StateView, at: Timestamp) {
-        for (volume, create) in due(view, at, &std::mem::take(&mut self.put_off)) {
+        for (volume, create) in due(view, at, &std::mem::take(&mut self.postponed)) {
             match self.cluster.propose(create).await {
                 Ok(_) => {}
                 Err(ProposeError::Rejected(why @ Rejected::Busy(_))) => {
                     tracing::info!(%why, "scheduled snapshot postponed");
-                    self.put_off.insert(volume);
+                    self.postponed.insert(volume);
                 }
                 Err(ProposeError::Rejected(why)) => tracing::info!(%why, "scheduled snapshot skipped"),
                 Err(error) => tracing::warn!(%error, "cannot propose a scheduled snapshot"),
@@ -57,8 +57,8 @@ impl SnapshotSchedule {
 impl Controller for SnapshotSchedule {
     async fn pass(&mut self, view: &StateView) -> Wake {
         let minute = self.clock.now().0 / MINUTE;
-        if minute > self.done {
-            self.done = minute;
+        if minute > self.last_minute {
+            self.last_minute = minute;
             self.request_due(view, Timestamp(minute * MINUTE)).await;
         }
         Wake::after(PERIOD)
@@ -66,8 +66,8 @@ impl Controller for SnapshotSchedule {
 
     fn follow(&mut self) {
         let over = self.clock.now().0.saturating_sub(PERIOD.as_micros() as u64) / MINUTE;
-        self.done = self.done.max(over);
-        self.put_off.clear();
+        self.last_minute = self.last_minute.max(over);
+        self.postponed.clear();
     }
 }
 

@@ -16,13 +16,13 @@ use basalt_model::{Cluster, ClusterState, Command, InstanceId, NodeId, StateView
 use basalt_runtime::clock::Clock;
 
 use crate::health::Heartbeats;
-use crate::placement::knows;
+use crate::placement::knows_liveness;
 use crate::{Controller, Wake};
 
 /// Time between two passes: each looks at all instances.
 const PERIOD: Duration = Duration::from_secs(5);
 /// How many instances a warning about a member names.
-const NAMED: usize = 5;
+const MAX_NAMED_INSTANCES: usize = 5;
 
 /// Assigns copies to members.
 #[derive(Debug)]
@@ -35,7 +35,7 @@ pub struct StandbyCopies {
 #[async_trait]
 impl Controller for StandbyCopies {
     async fn pass(&mut self, view: &StateView) -> Wake {
-        if knows(&self.heartbeats, view) {
+        if knows_liveness(&self.heartbeats, view) {
             for command in commands(view, &self.heartbeats, &self.clock) {
                 if let Err(error) = self.cluster.propose(command).await {
                     // The next pass sees the current state.
@@ -59,8 +59,8 @@ fn commands(view: &StateView, heartbeats: &Heartbeats, clock: &Clock) -> Vec<Com
             let cause = cause(instance);
             let message = format!("It has fewer copies than replication.targets specifies: {why}");
             let message = match reported.get(&cause) {
-                // Figures change all the time, such as free space: that is no news.
-                Some(known) if words(known).eq(words(&message)) => (*known).to_owned(),
+                // Keep the old message if only numbers differ, such as free space: they change all the time.
+                Some(known) if without_numbers(known).eq(without_numbers(&message)) => (*known).to_owned(),
                 Some(_) | None => message,
             };
             missing.insert(cause, message);
@@ -72,15 +72,15 @@ fn commands(view: &StateView, heartbeats: &Heartbeats, clock: &Clock) -> Vec<Com
             commands.push(Command::Instance(InstanceCommand::SetStandbys { id: plan.id, nodes: plan.nodes }));
         }
     }
-    let in_vain = |i: &&Instance| i.made() && view.wants_failover(i);
-    for instance in view.instances.values().filter(in_vain) {
-        let lacks_data = if begun.contains(&instance.id) { None } else { view.stays_with_member(instance) };
+    let expects_failover = |i: &&Instance| i.has_root_volume() && view.wants_failover(i);
+    for instance in view.instances.values().filter(expects_failover) {
+        let lacks_data = if begun.contains(&instance.id) { None } else { view.takeover_blocker(instance) };
         let lacks_voters = || (!has_three_voters(view)).then(|| NEEDS_THIRD_MEMBER.to_owned());
         if let Some(why) = lacks_data.or_else(lacks_voters) {
             missing.entry(cause(instance)).or_insert_with(|| format!("replication.failover has no effect: {why}"));
         }
     }
-    missing.extend(without_space(view));
+    missing.extend(memory_shortage_warnings(view));
     let is_own = |cause: &Cause| cause.kind == Kind::StandbyCopy && cause.node.is_none();
     let ours = |cause: &Cause| is_own(cause) || cause.kind == Kind::FailoverMemory;
     let fresh = || WarningId(uuid::Uuid::new_v4());
@@ -95,13 +95,14 @@ fn cause(instance: &Instance) -> Cause {
 }
 
 /// Returns a warning for each member whose instances others could not all run if it were lost.
-fn without_space(view: &ClusterState) -> BTreeMap<Cause, String> {
+fn memory_shortage_warnings(view: &ClusterState) -> BTreeMap<Cause, String> {
     let warning = |(node, instances): (NodeId, Vec<InstanceId>)| {
         let member = &view.members.get(&node)?.name;
         let kind = Kind::FailoverMemory;
         let entity = format!("/1.0/cluster/members/{member}");
-        let named = instances.iter().take(NAMED).filter_map(|id| Some(view.instances.get(id)?.name.to_string()));
-        let others = instances.len().checked_sub(NAMED + 1).map(|others| format!("{} more", others + 1));
+        let named =
+            instances.iter().take(MAX_NAMED_INSTANCES).filter_map(|id| Some(view.instances.get(id)?.name.to_string()));
+        let others = instances.len().checked_sub(MAX_NAMED_INSTANCES + 1).map(|others| format!("{} more", others + 1));
         let instances = named.chain(others).collect::<Vec<_>>().join(", ");
         let message = format!(
             "If member {member} were lost, the others would not have enough memory for {instances}: free memory \
@@ -112,8 +113,8 @@ fn without_space(view: &ClusterState) -> BTreeMap<Cause, String> {
     basalt_scheduler::shortages(view).into_iter().filter_map(warning).collect()
 }
 
-/// Returns a text without its figures.
-pub(super) fn words(text: &str) -> impl Iterator<Item = char> {
+/// Returns a text without its numbers.
+pub(super) fn without_numbers(text: &str) -> impl Iterator<Item = char> {
     text.chars().filter(|letter| !letter.is_ascii_digit() && *letter != '.')
 }
 

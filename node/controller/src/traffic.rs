@@ -12,7 +12,7 @@ use basalt_model::{Cluster, Command, StateView, Timestamp};
 
 use crate::{Controller, Wake};
 
-/// Time between two sums, while the limits stay the same.
+/// Interval between two checks of the traffic, while the limits stay the same.
 const PERIOD: Duration = Duration::from_secs(60);
 /// Shortest time between two passes.
 const PAUSE: Duration = Duration::from_secs(1);
@@ -24,7 +24,7 @@ pub trait TrafficSums: Send + Sync {
     async fn sums(&self) -> (u32, BTreeMap<Timestamp, u64>);
 }
 
-/// Records and lifts the crossings of traffic limits.
+/// Records which projects have reached their traffic limits.
 pub struct TrafficLimits {
     cluster: Arc<dyn Cluster>,
     source: Arc<dyn TrafficSums>,
@@ -44,7 +44,8 @@ impl TrafficLimits {
     }
 }
 
-/// Returns the crossing that a project should have. A lower sum does not lift one: it only means that a member is missing.
+/// Returns the limit crossing to record for a project. A lower sum does not clear a crossing in the same month: it only
+/// means that a member did not report.
 fn wanted(project: &Project, now: Crossing) -> Option<Crossing> {
     let held = project.over_traffic.filter(|held| held.month == now.month);
     held.or_else(|| now.applies_to(project).then_some(now))

@@ -85,11 +85,11 @@ pub trait GuestFiles: Send + Sync {
     /// [`Error::NotRunning`] when the guest is not running, [`Error::NoAgent`] when its agent does not answer.
     async fn sftp(&self, id: InstanceId) -> Result<Box<dyn ByteStream>, Error>;
 
-    /// Has the file systems of the guest write everything to its disks, and freezes them. `None` if the guest cannot do that.
+    /// Flushes and freezes the guest's file systems. `None` if the guest does not support that.
     async fn quiesce(&self, id: InstanceId) -> Option<Box<dyn Quiesced>>;
 
-    /// Has the guest make the file `replacement` durable, and give it the extended attributes of `existing`. Returns whether a
-    /// rename would then change only the content.
+    /// Makes the guest sync the file `replacement` and copy the extended attributes of `existing` to it. Returns
+    /// whether a rename would then change only the content.
     async fn prepare_replacement(&self, id: InstanceId, existing: &str, replacement: &str) -> bool;
 }
 

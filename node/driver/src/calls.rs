@@ -1,6 +1,7 @@
 //! Calls from guests to their host, such as those to `/dev/lxd/sock` in a guest.
 //!
-//! A driver only accepts them, and knows by the socket which guest calls: what is answered does not depend on the engine.
+//! A driver only accepts connections, and identifies the guest by its socket. The responses do not depend on the
+//! engine.
 
 use std::io;
 
@@ -17,7 +18,7 @@ use crate::{ByteStream, Error};
 pub struct Call {
     pub id: InstanceId,
     pub stream: UnixStream,
-    /// One of the few that a guest has. Dropping it lets the guest connect again.
+    /// Permit that limits the guest's concurrent connections. Dropping it lets the guest connect again.
     pub place: OwnedSemaphorePermit,
 }
 
@@ -27,12 +28,12 @@ pub trait GuestCalls: Send + Sync {
     /// The stream of calls, which can be taken once. Taking it makes guests that already run reach this process.
     fn calls(&self) -> Option<mpsc::Receiver<Call>>;
 
-    /// Completes a connection, for instance with TLS. The guest may take any time for this.
+    /// Performs the connection's handshake, such as TLS. The guest can delay this indefinitely.
     async fn greet(&self, _id: InstanceId, stream: UnixStream) -> io::Result<Box<dyn ByteStream>> {
         Ok(Box::new(stream))
     }
 
-    /// Notifies a VM of an event. Containers wait for theirs in a call.
+    /// Notifies a VM of an event. Containers instead receive events over their own connection.
     async fn notify(&self, _id: InstanceId, _event: Value) -> Result<(), Error> {
         Ok(())
     }

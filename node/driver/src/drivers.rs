@@ -55,7 +55,7 @@ impl Drivers {
         self.all().filter(move |other| other.engine() != engine && other.engine().kind() == engine.kind())
     }
 
-    /// Gives a guest to the engine that it asks for, unless it runs. Returns the one that has it then.
+    /// Assigns a guest to its configured engine, unless it is running. Returns the driver that then has the guest.
     async fn assign(&self, guest: &GuestSpec) -> Result<&Driver, Error> {
         let missing = || Error::Unsupported(format!("this member has no engine {}", guest.engine().as_str()));
         let wanted = self.0.get(&guest.engine()).ok_or_else(missing)?;
@@ -63,7 +63,7 @@ impl Drivers {
             return Ok(wanted);
         };
         if let Some(found) = other.inspect(guest.id).await? {
-            // That one refuses an epoch that is out of date.
+            // The old engine keeps a running guest, and refuses an outdated epoch.
             if found.state != State::Stopped || found.epoch > guest.epoch {
                 return Ok(other);
             }
@@ -78,8 +78,8 @@ impl Drivers {
         self.assign(guest).await?.prepare(guest).await
     }
 
-    /// See [`InstanceDriver::start`]. Refuses a VM whose memory another engine has saved: that would stay, and not match
-    /// the disk any more.
+    /// See [`InstanceDriver::start`]. Refuses a VM whose memory another engine has saved: the saved memory would
+    /// remain, and no longer match the disk.
     pub async fn start(&self, guest: &GuestSpec) -> Result<(), Error> {
         for other in self.alternatives(guest.engine()) {
             if let Some(engine) = other.stateful()
@@ -95,7 +95,7 @@ impl Drivers {
         self.assign(guest).await?.start(guest).await
     }
 
-    /// Removes a guest from all engines. One that fails keeps no other from ending the guest.
+    /// Removes a guest from all engines, continuing after a failure.
     pub async fn destroy(&self, id: InstanceId) -> Result<(), Error> {
         let mut destroyed = Ok(());
         for driver in self.all() {

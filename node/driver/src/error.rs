@@ -2,7 +2,7 @@
 
 use basalt_model::InstanceId;
 
-/// What a driver does when it gives a running guest its new configuration.
+/// The `doing` text of errors from a live update of a guest.
 pub const CHANGE: &str = "change the running instance";
 
 /// A failed driver operation, with the instance and the cause.
@@ -47,7 +47,7 @@ pub enum Error {
 impl Error {
     /// Combines the failed changes of a running guest into one error that names each. `None` if none failed.
     ///
-    /// Whether the guest could start again decides on the variant: see [`Error::Host`] and [`Error::Unsupported`].
+    /// The variant says whether the guest could start again: see [`Error::Host`] and [`Error::Unsupported`].
     pub fn of_changes(id: InstanceId, mut failed: Vec<Error>) -> Option<Error> {
         if failed.len() < 2 {
             return failed.pop();
@@ -66,7 +66,7 @@ impl Error {
         })
     }
 
-    /// Message for users, who know which instance is meant, but not by its id.
+    /// Returns the message for users. It omits the instance's ID where possible.
     pub fn user_message(&self) -> String {
         match self {
             Error::Timeout { secs, .. } => format!("it did not stop within {secs} s; use force to kill it"),

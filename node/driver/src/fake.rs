@@ -36,7 +36,7 @@ use crate::{
 use slot::Guest;
 
 /// Capacity of the event queue; more than any test has instances.
-const EVENTS: usize = 4096;
+const EVENT_QUEUE_CAPACITY: usize = 4096;
 
 /// Driver for the guests of a [`FakeHost`].
 #[derive(Debug)]
@@ -54,7 +54,7 @@ impl FakeDriver {
 
     /// Like [`Self::new`], standing in for `engine`.
     pub fn of_engine(host: Arc<FakeHost>, engine: Engine) -> Self {
-        let (sender, receiver) = mpsc::channel(EVENTS);
+        let (sender, receiver) = mpsc::channel(EVENT_QUEUE_CAPACITY);
         host.listen(sender);
         FakeDriver { host, engine, events: Mutex::new(Some(receiver)) }
     }
@@ -111,7 +111,7 @@ fn update(guest: &mut Option<Guest>, spec: &GuestSpec, boot: u64) -> Result<(), 
     old.name.clone_from(&spec.hostname);
     old.memory = spec.limits.memory;
     old.directory = spec.vm().ok().map(|vm| vm.state.clone());
-    // Without the `/` that an empty part leaves at the end: disks are files.
+    // Drop the trailing `/` that an empty `within` adds: disks are files.
     let source = |disk: &Disk| disk.source.join(&disk.within).components().collect();
     old.disks = spec.disks.iter().map(|disk| (disk.device.clone(), source(disk))).collect();
     Ok(())

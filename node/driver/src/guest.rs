@@ -32,23 +32,23 @@ pub struct RootFs {
     pub shifted: Option<IdMap>,
 }
 
-/// How an interface is attached to its network. It has an end on the host, unless said otherwise.
+/// How an interface is attached to its network. It has a host end, unless the variant says otherwise.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Attachment {
     /// The engine adds it to this Linux bridge.
     Bridge(String),
-    /// The same, with VLANs of its own. Containers only.
+    /// Like `Bridge`, with the port's own VLANs. Containers only.
     Vlans(String, Vlans),
     /// The switch's kernel datapath picks the interface up by name, each time it appears.
     Kernel,
     /// A userspace switch.
     Userspace(SwitchPort),
-    /// Not at all: it is left to the host's administrator.
+    /// Not attached: the host end is left to the host's administrator.
     Loose,
-    /// The interface has no end on the host: it shares one of the host with its hardware address, and has these IP
-    /// addresses. Containers only.
+    /// No host end: an ipvlan interface with these IP addresses, which shares a host interface and its MAC address.
+    /// Containers only.
     Ipvlan(Ipvlan, Vec<IpAddr>),
-    /// The interface has no end on the host: it shares this interface of the host. Containers only.
+    /// No host end: a macvlan interface on this host interface. Containers only.
     Macvlan(String),
     /// This interface of the host moves into the guest, and comes back when the guest ends. Containers only.
     Physical(String),
@@ -59,9 +59,9 @@ pub enum Attachment {
 /// An interface that the host routes to.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Routed {
-    /// The interface of the host on which it answers for the addresses.
+    /// Host interface on which the host answers ARP and NDP requests for the addresses.
     pub parent: Option<String>,
-    /// Addresses of the guest. `true`: what it sends to others of this family leaves through the host.
+    /// Addresses of the guest, each with whether the host is the default gateway for that address family.
     pub addresses: Vec<(IpAddr, bool)>,
 }
 
@@ -93,12 +93,12 @@ pub struct Nic {
     pub mtu: Option<u32>,
 }
 
-/// What a virtual machine has a block device or disk image as.
+/// How a block device or disk image is presented to a virtual machine.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub enum Medium {
     #[default]
     Disk,
-    /// A disk that other VMs may have, too: the engine must not lock it.
+    /// A disk that other VMs may also attach: the engine must not lock it.
     Shared,
     /// A CD in a drive.
     Cd,
@@ -132,13 +132,13 @@ pub struct DeviceFile {
     pub minor: u32,
     /// Where the guest sees it, as an absolute path.
     pub path: String,
-    /// Owner, as the guest counts.
+    /// Owner, as an ID inside the guest.
     pub uid: u32,
     pub gid: u32,
     pub mode: u32,
 }
 
-/// A proxy between the host and a container that needs a process. With `nat=true`, the agent sees to it.
+/// A proxy between the host and a container that needs a process. The agent handles proxies with `nat=true`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Proxy {
     /// Device name in the instance's configuration.
@@ -168,7 +168,7 @@ pub struct Limits {
     pub processes: Option<u64>,
     /// Bytes in huge pages, by key: `limits.hugepages.2MB`.
     pub hugepages: BTreeMap<&'static str, u64>,
-    /// What a container may use of disks of the host, by their major and minor numbers.
+    /// I/O limits of a container, by major and minor number of the host's block device.
     pub disks: BTreeMap<(u32, u32), DiskLimits>,
     /// Limits per process by name (`nofile`), as numbers, `unlimited`, or `soft:hard`.
     pub rlimits: BTreeMap<String, String>,
@@ -179,7 +179,7 @@ pub struct Limits {
 /// System calls that a container may make. Rules are those of LXC's profiles, one a line.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Syscalls {
-    /// All but these and, with `default`, those that act on the host's kernel.
+    /// Allows all calls except those in `more` and, with `default`, those that act on the host's kernel.
     Deny { default: bool, more: String },
     /// Only these.
     Allow(String),
@@ -193,13 +193,13 @@ impl Default for Syscalls {
     }
 }
 
-/// Settings of a container in place of what Basalt itself sets up.
+/// Low-level container settings that override Basalt's defaults.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct LowLevel {
-    /// `raw.idmap`: ids of the host in place of those of [`Container::id_map`].
+    /// `raw.idmap`: host IDs that replace parts of [`Container::id_map`].
     pub host_ids: Vec<HostIds>,
     pub syscalls: Syscalls,
-    /// Whether calls of other architectures than the guest's end the process, unless a whole profile is given.
+    /// Whether system calls of another architecture kill the process. Ignored with a complete profile.
     pub deny_compat: bool,
     /// `raw.apparmor`: more rules for its AppArmor profile.
     pub apparmor: Option<String>,
@@ -222,7 +222,7 @@ pub struct Container {
     pub raw: Option<String>,
 }
 
-/// What starts the operating system of a virtual machine.
+/// Firmware that boots a virtual machine.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub enum FirmwareKind {
     /// UEFI that starts only signed systems.
@@ -269,29 +269,29 @@ pub struct Vm {
     pub processors: u32,
     /// Whether its memory is in huge pages of the host.
     pub huge_pages: bool,
-    /// Whether it has a watchdog, which restarts it if its operating system asks for that, and then stops to answer.
+    /// Whether it has a watchdog device, which resets the VM if its operating system arms the watchdog and then hangs.
     pub watchdog: bool,
-    /// Texts for its operating system, by name (SMBIOS type 11).
+    /// OEM strings for its operating system, by name (SMBIOS type 11).
     pub smbios: BTreeMap<String, String>,
-    /// `limits.memory.merge`: whether the host may keep pages only once that other VMs have, too.
+    /// `limits.memory.merge`: whether the host may merge identical pages with those of other VMs (KSM).
     pub merges_memory: bool,
-    /// `security.agent.metrics=false`: nobody asks its agent for what it measures.
+    /// `security.agent.metrics=false`: the guest agent's metrics are not requested.
     pub ignores_agent: bool,
     /// The guest's address on vsock(7), unique on the host.
     pub vsock_id: u32,
     /// Rendered templates of the image, which the guest's agent installs at each start.
     pub files: PathBuf,
-    /// Limits on its disks, by device. That of the root disk counts as `root`, whatever it is called.
+    /// Disk limits, by device. The root disk is keyed as `root`, whatever its device name.
     pub disk_limits: BTreeMap<String, DiskLimits>,
-    /// How it is connected to its disks, by device, if not in the usual way. The root disk counts as `root` here, too.
+    /// Non-default I/O settings of disks, by device. The root disk is keyed as `root`.
     pub disk_io: BTreeMap<String, DiskIo>,
-    /// What it sees its interfaces as, by device, if not as virtio.
+    /// Bus of each interface that is not virtio, by device.
     pub nic_buses: BTreeMap<String, NicBus>,
     /// Whether its agent gives interfaces their [names](Nic::name).
     pub names_interfaces: bool,
-    /// The device that is a CD with its agent, if it has one.
+    /// Name of the device that is the guest agent's CD, if any.
     pub agent_cd: Option<String>,
-    /// Hardware that it takes from the host, by device.
+    /// Host hardware that is passed through, by device.
     pub passthrough: BTreeMap<String, Passthrough>,
     /// Whether it has an IOMMU of its own.
     pub iommu: bool,
@@ -299,7 +299,7 @@ pub struct Vm {
     pub nodes: Option<Nodes>,
     /// The device that is its TPM, if it has one.
     pub tpm: Option<String>,
-    /// Devices to boot from, the highest number first. That of the root disk, which counts as `root`, is 0 if missing.
+    /// Boot priorities by device, highest first. The root disk is keyed as `root`, and defaults to 0.
     pub boot_priorities: BTreeMap<String, u32>,
     /// `hardware.version`: the VM keeps the hardware of its first start until this changes.
     pub hardware_version: Option<String>,
@@ -337,8 +337,8 @@ pub struct GuestSpec {
     pub device_files: Vec<DeviceFile>,
     /// Only containers have any.
     pub proxies: Vec<Proxy>,
-    /// Devices that this host cannot provide now, with the reasons. A running container keeps what it has of them, and
-    /// `prepare` fails after it has done the rest. Only running containers have any.
+    /// Devices that this host cannot provide now, with the reasons; only for running containers. The container keeps
+    /// these devices as they are, and `prepare` fails after it has applied everything else.
     pub missing: BTreeMap<String, String>,
     pub guest: Guest,
 }
@@ -353,10 +353,7 @@ impl GuestSpec {
         }
     }
 
-    /// Settings of a container.
-    ///
-    /// # Errors
-    /// [`Error::Unsupported`] for a virtual machine.
+    /// Returns the settings of a container; [`Error::Unsupported`] for a virtual machine.
     pub fn container(&self) -> Result<&Container, Error> {
         match &self.guest {
             Guest::Container(container) => Ok(container),
@@ -364,10 +361,7 @@ impl GuestSpec {
         }
     }
 
-    /// Settings of a virtual machine.
-    ///
-    /// # Errors
-    /// [`Error::Unsupported`] for a container.
+    /// Returns the settings of a virtual machine; [`Error::Unsupported`] for a container.
     pub fn vm(&self) -> Result<&Vm, Error> {
         match &self.guest {
             Guest::Vm(vm) => Ok(vm),
@@ -376,7 +370,7 @@ impl GuestSpec {
     }
 }
 
-/// How [`GuestStatus::failure`] begins if the guest runs, but its system has crashed.
+/// Prefix of [`GuestStatus::failure`] if the guest runs, but its operating system has crashed.
 pub const CRASHED: &str = "the guest's system has crashed";
 
 /// Run state of a guest.
@@ -396,7 +390,7 @@ pub struct GuestStatus {
     pub state: State,
     /// The `start` stamped at the last start; 0 if there was none.
     pub start: u64,
-    /// Generation that the runtime config was written from; 0 while a running guest has only a part of it.
+    /// Generation that the runtime config was written from; 0 while it is only partly applied to a running guest.
     pub generation: Generation,
     /// Host pid of the guest's init while it runs.
     pub pid: Option<u32>,
@@ -404,8 +398,8 @@ pub struct GuestStatus {
     /// Whether a start is recorded for the host's current boot. If not, a stopped guest ended with the host: a power
     /// failure can also lose the record.
     pub same_boot: bool,
-    /// Why the engine failed, if that ended the last run, or why it paused the guest without being asked, or that the system
-    /// of a running guest has crashed.
+    /// Reason for an abnormal state: the engine failed, the engine paused the guest by itself, or the running guest's
+    /// operating system crashed.
     pub failure: Option<String>,
 }
 
@@ -419,19 +413,19 @@ pub enum Links {
         links: Vec<Link>,
         /// Number of processes; 0 if not reported.
         processes: u64,
-        /// What its agent measures, if it does.
+        /// Metrics from the guest agent, if it reports any.
         measured: Option<Measured>,
     },
 }
 
-/// What the agent of a guest measures inside.
+/// Metrics that a guest agent measures inside its guest.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Measured {
-    /// What each CPU has done, in nanoseconds, by its number and the kernel's word for that (`user`, `steal`).
+    /// CPU time in nanoseconds, by CPU number and the kernel's name for the mode (`user`, `steal`).
     pub cpu_ns: BTreeMap<(u32, &'static str), u64>,
     /// As in [`Usage`].
     pub memory_parts: BTreeMap<String, u64>,
-    /// Bytes that nothing uses, and those that programs can get.
+    /// Free and available memory, in bytes.
     pub memory_free: Option<(u64, u64)>,
     /// By the guest's own name of the device.
     pub disks: BTreeMap<String, DiskUsage>,
@@ -442,12 +436,12 @@ pub struct Measured {
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct FileSystemUsage {
     pub device: String,
-    /// As in `ext4`.
+    /// File system type, such as `ext4`.
     pub kind: String,
     pub path: String,
     pub size: u64,
     pub free: u64,
-    /// Without what is reserved for root.
+    /// Free space without the blocks reserved for root.
     pub available: u64,
 }
 

@@ -63,13 +63,13 @@ pub trait InstanceDriver: Send + Sync + std::fmt::Debug {
         false
     }
 
-    /// Whether a guest, if it runs, can write to this disk or directory of the host. Only engines need to answer whose
-    /// guests can keep a device that their configuration has lost.
+    /// Whether a running guest can write to this disk or directory of the host. Only needed for engines whose guests
+    /// can keep a device after it was removed from their configuration.
     fn writes_to(&self, _id: InstanceId, _source: &Path) -> bool {
         false
     }
 
-    /// Checks what the host offers this engine. What is missing is part of the answer, never an error.
+    /// Checks the host's support for this engine. Missing components are part of the result, never an error.
     async fn probe(&self) -> Probe;
 
     /// All our guests on this host, running or not, known to the agent or not.
@@ -82,8 +82,8 @@ pub trait InstanceDriver: Send + Sync + std::fmt::Debug {
     /// that a running guest can take (limits and devices) apply at once, each by itself, all others at its next start.
     ///
     /// # Errors
-    /// Names each limit and device of a running guest that did not change: the guest keeps what it had of those, and
-    /// its status has another generation until all have changed.
+    /// Names each limit and device of a running guest that could not be changed. The guest keeps their old settings,
+    /// and its status does not show the new generation until all changes are applied.
     async fn prepare(&self, guest: &GuestSpec) -> Result<(), Error>;
 
     /// Starts a prepared guest and returns once its init runs. Does nothing if the guest already runs under the same
@@ -128,7 +128,7 @@ pub trait InstanceDriver: Send + Sync + std::fmt::Debug {
         None
     }
 
-    /// Moves with memory, if the engine supports them.
+    /// Live migration, if the engine supports it.
     fn migratable(&self) -> Option<&dyn Migratable> {
         None
     }
@@ -138,7 +138,7 @@ pub trait InstanceDriver: Send + Sync + std::fmt::Debug {
         None
     }
 
-    /// What guests ask their host, if the engine supports that.
+    /// Calls from guests to their host, if the engine supports them.
     fn guest_calls(&self) -> Option<&dyn GuestCalls> {
         None
     }

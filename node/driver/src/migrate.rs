@@ -32,14 +32,13 @@ use crate::{ByteStream, Disk, Error, GuestSpec};
 pub struct Lines {
     /// Transfers the memory.
     pub memory: Box<dyn ByteStream>,
-    /// Transfer its pages in parallel, if the engine [has channels](Migratable::has_channels).
+    /// Transfer memory pages in parallel, if the engine [has channels](Migratable::has_channels).
     pub channels: Vec<Box<dyn ByteStream>>,
     /// Whether the pages on the channels are compressed.
     pub compress: bool,
     /// Transfers the changes to the root disk since it was copied. `None` if both hosts have the same disk.
     pub disk: Option<Box<dyn ByteStream>>,
-    /// The same for each other disk that the guest writes to, with its device name. Source and target use the same
-    /// order.
+    /// Transfer the changes to each other writable disk, with its device name. Source and target use the same order.
     pub volumes: Vec<(String, Box<dyn ByteStream>)>,
 }
 
@@ -86,10 +85,10 @@ pub trait Migratable: Send + Sync {
     /// Describes a running guest to the host that will run it next.
     ///
     /// # Errors
-    /// Something of the guest cannot move: the error says what.
+    /// Names the part of the guest that cannot be migrated.
     async fn describe(&self, id: InstanceId) -> Result<String, Error>;
 
-    /// Checks that a guest can be sent without running in between.
+    /// Checks that a paused guest can be migrated without being resumed.
     async fn check_paused(&self, _id: InstanceId) -> Result<(), Error> {
         Ok(())
     }
@@ -97,18 +96,17 @@ pub trait Migratable: Send + Sync {
     /// Checks whether this host can run a guest that another one has described.
     async fn check(&self, description: &str) -> Result<(), Error>;
 
-    /// Remembers from now on what changes on the guest's root disk, or on another one: a `volume`. Call this before each copy of
-    /// it.
+    /// Starts tracking writes to the guest's root disk, or to `volume`. Call this before each copy of the disk.
     ///
     /// # Errors
-    /// The guest does not have that disk in this way: a change of its devices has not reached it yet.
+    /// The guest does not have the disk as configured: a device change has not been applied yet.
     async fn track(&self, id: InstanceId, volume: Option<&Disk>) -> Result<(), Error>;
 
     /// Creates a guest from the source's description. It has copies of its disks, does not run, and waits for its
     /// memory.
     async fn expect(&self, guest: &GuestSpec, description: &str) -> Result<(), Error>;
 
-    /// Receives the memory of such a guest, and the rest of its disks. The guest stays paused.
+    /// Receives the memory and the remaining disk changes of an expected guest. The guest stays paused.
     async fn receive(&self, id: InstanceId, lines: Lines) -> Result<(), Error>;
 
     /// From now on, packets that logical networks send here are buffered until the guest resumes. Call this once the
@@ -116,7 +114,7 @@ pub trait Migratable: Send + Sync {
     /// packets.
     async fn keep_packets(&self, id: InstanceId) -> Result<(), Error>;
 
-    /// Makes sure that everything of a received guest is there, and on the host's disk. It may be called again.
+    /// Verifies that a received guest is complete, and flushes it to the host's disk. Idempotent.
     async fn settle(&self, id: InstanceId) -> Result<(), Error>;
 
     /// Connects a guest to the target. It keeps running, and may later be paused for about `pause` while the rest of
@@ -134,21 +132,21 @@ pub trait Migratable: Send + Sync {
 /// An outgoing guest. After an error, or if this is dropped, [`Migratable::stay`] lets it continue here.
 #[async_trait]
 pub trait Sending: Send + Sync + Debug {
-    /// Copies what has changed on the disks since they were copied, at most `rate` bytes per second. The guest may run: what it
-    /// writes meanwhile is left for the next call. So is what was not copied because a call has failed or was dropped.
+    /// Copies the disk changes since the last copy, at most `rate` bytes per second. The guest may run. Blocks that it
+    /// writes meanwhile, or that a failed or cancelled call did not copy, are left for the next call.
     async fn copy_changes(&self, rate: Option<u64>) -> Result<(), Error>;
 
-    /// Begins to send the memory. The guest runs on.
+    /// Starts sending the memory while the guest runs.
     async fn begin_memory(&self) -> Result<(), Error>;
 
-    /// Waits until little of the memory is left. The guest is paused from then on. Meanwhile, the changes of its disk can be
-    /// copied. `report` is called with the bytes of memory that are done, and those that are left.
+    /// Waits until little memory is left to send, at which point the guest is paused. Disk changes can be copied
+    /// meanwhile. `report` is called with the bytes of memory sent and remaining.
     ///
     /// # Errors
-    /// It writes so much that the rest would take longer than the `pause` that was chosen, for example. Without one, the engine
-    /// finds a longer one for such a guest.
+    /// For example, the guest dirties memory so fast that the downtime would exceed the requested `pause`. If none was
+    /// requested, the engine raises the downtime limit instead.
     async fn paused(&self, report: &(dyn Fn(u64, u64) + Sync)) -> Result<(), Error>;
 
-    /// Sends the rest of a paused guest, whose disk was copied to the last change. It stays paused.
+    /// Sends the remaining state of a paused guest whose disk changes have all been copied. The guest stays paused.
     async fn finish(&self) -> Result<(), Error>;
 }

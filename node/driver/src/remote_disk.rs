@@ -1,6 +1,6 @@
 //! Root disks that QEMU opens with its own client for the storage.
 //!
-//! The pool must know each client before that can write, or it could not fence it later.
+//! The pool must record each client before the client can write, or it could not fence the client later.
 
 use std::fmt::Debug;
 use std::io;
@@ -34,9 +34,9 @@ impl RemoteDisk {
 /// The pools that record the clients of their disks.
 #[async_trait]
 pub trait DiskClients: Send + Sync + Debug {
-    /// Fences what is left of earlier guests on this host. Returns the clients that have the disk open.
+    /// Fences the clients of earlier guests on this host. Returns the clients that have the disk open.
     async fn before_open(&self, volume: VolumeId) -> Result<Vec<String>, BoxError>;
 
-    /// Records the client that has opened the disk since. After an error, that must not write.
+    /// Records the client that has opened the disk since `before_open`. After an error, that client must not write.
     async fn after_open(&self, volume: VolumeId, before: &[String]) -> Result<(), BoxError>;
 }

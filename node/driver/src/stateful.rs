@@ -4,8 +4,8 @@
 //!   save --> paused, memory on its volume --+--> resume   the guest continues, and the memory is deleted
 //!                                           '--> stop     it is used by the next start, wherever the volume is then
 //! ```
-//! **Invariants.** A guest that runs has no saved memory: it would not match the disks any more. So nothing is ever used
-//! twice, and what is found is complete.
+//! **Invariants.** A running guest has no saved memory, which would no longer match its disks. So saved memory is never
+//! used twice, and a file that exists is complete.
 
 use std::path::Path;
 
@@ -22,7 +22,7 @@ pub trait Stateful: Send + Sync {
     /// paused, and its disks match the memory until it is resumed. It may take at most `limit` bytes.
     ///
     /// # Errors
-    /// The guest runs on, and nothing is left of its memory. [`Error::Unsupported`] if its memory cannot be saved.
+    /// The guest keeps running, and no saved memory is left. [`Error::Unsupported`] if its memory cannot be saved.
     async fn save(&self, id: InstanceId, name: Uuid, limit: Option<u64>) -> Result<(), Error>;
 
     /// The name of the saved memory in an engine's directory, if there is any. The next start uses it.

@@ -13,9 +13,6 @@ use rustix::termios::{Winsize, tcsetwinsize};
 ///
 /// Both are close-on-exec from the first moment, which `openpty` cannot do: a program that another thread starts
 /// meanwhile, perhaps in another guest, must not inherit them.
-///
-/// # Errors
-/// The host has no terminal left.
 pub fn open(columns: u16, rows: u16) -> io::Result<(OwnedFd, OwnedFd)> {
     block_in_place(|| {
         let flags = OFlag::O_RDWR | OFlag::O_NOCTTY | OFlag::O_CLOEXEC;

@@ -87,7 +87,7 @@ pub fn disk_that_needs(ability: Ability, image: &Path) -> Option<Disk> {
     Some(Disk { device: "data".into(), source: image.to_owned(), path, ..Disk::default() })
 }
 
-/// The same for network interfaces.
+/// Like [`disk_that_needs`], for network interfaces.
 pub fn nic_that_needs(ability: Ability) -> Option<Nic> {
     let attachment = match ability {
         Ability::Interfaces => Attachment::Macvlan("eth0".into()),
@@ -205,7 +205,7 @@ async fn pausing<D: InstanceDriver + ?Sized>(driver: &D, mut guest: GuestSpec) {
     driver.destroy(id).await.expect("destroy");
 }
 
-/// Checks what becomes of the memory of a virtual machine that runs. It runs in the end, too.
+/// Checks saving and restoring the memory of a running virtual machine. Leaves the VM running.
 pub async fn saving<D: InstanceDriver + ?Sized>(driver: &D, guest: &mut GuestSpec) {
     let id = guest.id;
     let name = Uuid::new_v4();

@@ -15,7 +15,7 @@ use crate::seccomp;
 /// The name and the text of the shared profile.
 const SHARED: &str = "lxc-basalt-unprivileged";
 const TEXT: &str = include_str!("apparmor/shared.profile");
-/// The file of LXC that it includes.
+/// LXC's abstraction file, which the shared profile includes.
 const BASE: &str = "/etc/apparmor.d/abstractions/lxc/container-base";
 /// Where the kernel lists the loaded profiles.
 const LOADED: &str = "/sys/kernel/security/apparmor/profiles";
@@ -26,14 +26,14 @@ const NO_VSOCK: &str = "deny network vsock,";
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Support {
     None,
-    /// Only those that LXC generates.
+    /// Only the profiles that LXC generates.
     Generated,
-    /// Also the shared one.
+    /// The generated profiles and the shared profile.
     Shared,
 }
 
 impl Support {
-    /// That of this host, which has AppArmor and its parser.
+    /// Returns the support of a host that has AppArmor and its parser.
     pub(crate) fn with_parser() -> Self {
         if fs::exists(BASE) { Support::Shared } else { Support::Generated }
     }
@@ -73,7 +73,7 @@ impl Support {
 pub(crate) struct Loader {
     /// The kernel's list of profiles.
     list: PathBuf,
-    /// Whether this process has loaded it. An earlier one may have loaded other rules under the same name.
+    /// Whether this process has loaded the profile. An earlier process may have loaded other rules under the same name.
     is_current: Mutex<bool>,
 }
 

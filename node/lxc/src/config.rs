@@ -58,7 +58,7 @@ pub(crate) struct GuestContext<'a> {
 /// Capabilities over the host's kernel that even a privileged container must not have.
 const DROPPED_CAPABILITIES: &str = "mac_admin mac_override sys_time sys_module sys_rawio";
 
-/// Line before those of `raw.lxc`.
+/// Comment line that precedes the lines of `raw.lxc`.
 pub(crate) const RAW: &str = "# raw.lxc";
 
 /// Before the lines for a device, a comment with this key has the device's name.
@@ -88,21 +88,21 @@ const DEVICES: [&str; 13] = [
 pub(crate) const API: &str = "api";
 const API_PLACES: [&str; 2] = ["dev/lxd", "dev/incus"];
 
-/// The option of a mount whose files belong to the guest's users with the numbers that their owners have on disk.
+/// Mount option for an id-mapped mount: owners on disk appear as the same numeric IDs in the guest.
 pub(crate) const IDMAP: &str = "idmap=container";
 
-/// A config, without what the host or LXC cannot provide.
+/// A rendered config, without the parts that the host or LXC cannot provide.
 #[derive(Debug, Default)]
 pub(crate) struct Config {
     pub(crate) text: String,
-    /// What was left out, with the reasons.
+    /// The omitted parts, with the reasons.
     pub(crate) refused: Vec<(Section, Error)>,
 }
 
-/// A part of a config. A running guest follows each by itself.
+/// A part of a config. Each is applied to a running guest independently.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Section {
-    /// All that a guest gets only when it starts.
+    /// Settings that take effect only at a start.
     Start,
     Limits,
     /// The device of this name.
@@ -153,7 +153,7 @@ fn check_confinement(guest: &GuestSpec, container: &Container, host: &Host) -> R
         format!(
             "{RAW_APPARMOR}: this host has no AppArmor: enable it and install the package apparmor, or unset the key"
         )
-    } else if guest.architecture == "i686" && seccomp::guards_vsock_alone(rules, host.has_apparmor()) {
+    } else if guest.architecture == "i686" && seccomp::blocks_vsock_without_apparmor(rules, host.has_apparmor()) {
         format!(
             "without AppArmor, this host cannot keep a 32-bit container from its VMs: enable it and install the package \
              apparmor, or set {SECURITY_SYSCALLS_DENY_DEFAULT}=false for a container that you trust"
@@ -194,12 +194,12 @@ fn isolation(out: &mut Config, container: &Container, context: &GuestContext<'_>
         None if container.privileged => {}
         None => return Err(Error::Unsupported("an unprivileged container needs an id map".into())),
     }
-    // In a privileged container these control the host's kernel, otherwise the container's own namespaces.
+    // In a privileged container, /proc and /sys control the host's kernel, so they are only partly writable.
     let kernel = if container.privileged { "mixed" } else { "rw" };
     out.set("lxc.mount.auto", &format!("proc:{kernel} sys:{kernel} cgroup:mixed"))?;
     let own = lxcfs::files(&host.lxcfs);
     if container.nesting || (!container.privileged && !own.is_empty()) {
-        // The kernel lets an unprivileged container mount new ones only where it already sees complete ones.
+        // An unprivileged container may mount proc or sysfs only if it already sees an uncovered instance of it.
         out.set("lxc.mount.entry", "proc dev/.lxc/proc proc create=dir,optional 0 0")?;
         out.set("lxc.mount.entry", "sys dev/.lxc/sys sysfs create=dir,optional 0 0")?;
     }
@@ -231,19 +231,19 @@ fn cgroups(out: &mut Config, guest: &GuestSpec, context: &GuestContext<'_>) -> R
     Ok(())
 }
 
-/// What every privileged container may do with devices.
+/// Adds the device cgroup rules that every privileged container has.
 fn rules(out: &mut Config, host: &Host) -> Result<(), Error> {
     let section = rule_section(host);
     out.set(&format!("{section}.devices.deny"), "a")?;
     DEVICES.iter().try_for_each(|device| out.set(&format!("{section}.devices.allow"), device))
 }
 
-/// Version 2 has no such controller: LXC loads a BPF program instead.
+/// Returns the key prefix for device rules. Version 2 has no `devices` controller: LXC loads a BPF program instead.
 fn rule_section(host: &Host) -> &'static str {
     section(host.layout.version("devices").unwrap_or(Version::V2))
 }
 
-/// Adds the devices that the guest has besides its root disk, each by itself.
+/// Adds the guest's devices other than its root disk. A device that fails does not affect the others.
 fn devices(out: &mut Config, guest: &GuestSpec, container: &Container, context: &GuestContext<'_>, host: &Host) {
     if guest.nics.is_empty() {
         out.add(Section::Start, |out| out.set("lxc.net.0.type", "empty"));
@@ -256,13 +256,13 @@ fn devices(out: &mut Config, guest: &GuestSpec, container: &Container, context: 
         out.add(Section::Start, |out| out.set("lxc.mount.entry", &entry));
     }
     for place in API_PLACES {
-        // Optional: no container must fail to start for it.
+        // Optional: a missing API directory must not keep the container from starting.
         let entry = mount(&context.directory.join(API), place, "bind,ro,create=dir,optional");
         out.add(Section::Start, |out| out.set("lxc.mount.entry", &entry));
     }
     let mut disks: Vec<_> = guest.disks.iter().collect();
     let root = &container.root.path;
-    // Otherwise a disk could cover another one below its path.
+    // Mount parents first: otherwise a disk could hide another one below its path.
     disks.sort_by_cached_key(|disk| disk.path.as_ref().map(|path| links::follow(root, Path::new(path))));
     for disk in disks {
         out.add_device(&disk.device, |out| out.set("lxc.mount.entry", &disk_entry(context.directory, guest, disk)?));
@@ -287,8 +287,8 @@ fn devices(out: &mut Config, guest: &GuestSpec, container: &Container, context: 
     out.refused.extend(missing);
 }
 
-/// Sets the weights, on a group for which LXC has no limits, each time the guest starts. The hook follows the interfaces:
-/// one before an interface counts as part of that.
+/// Adds a start hook that sets the weights on the instance's group, which LXC does not configure. It must follow the
+/// interfaces, because a hook before an interface is parsed as part of that interface.
 fn weights(
     out: &mut Config,
     limits: &[Setting],
@@ -331,10 +331,7 @@ fn section(version: Version) -> &'static str {
 }
 
 impl Config {
-    /// Returns the text if nothing was left out.
-    ///
-    /// # Errors
-    /// The first reason why something was.
+    /// Returns the text, or the first error if any part was omitted.
     pub(crate) fn complete(self) -> Result<String, Error> {
         match self.refused.into_iter().next() {
             Some((_, error)) => Err(error),
@@ -351,7 +348,7 @@ impl Config {
         }
     }
 
-    /// The same, after the name of the device that they are for.
+    /// Like [`Self::add`], preceded by a comment with the device's name.
     fn add_device(&mut self, name: &str, lines: impl FnOnce(&mut Self) -> Result<(), Error>) {
         self.add(Section::Device(name.to_owned()), |out| {
             out.set(DEVICE, name)?;

@@ -5,7 +5,7 @@
 //!   parts    a config, cut into what a running guest follows by itself: limits, and each device
 //!   change   from the devices that a guest has to those that it should have
 //! ```
-//! The config is the record of what a guest has, so that guests of earlier releases are understood, too.
+//! The config is the record of a guest's current devices, which also works for guests started by earlier releases.
 
 mod change;
 mod parts;
@@ -23,13 +23,13 @@ use crate::staged::{is_same_but_for_read_only, unescape};
 pub(crate) use change::{changes, target};
 pub(crate) use parts::{Entry, Parts, of_config};
 
-/// A device with everything it is made from.
+/// A device with all its settings.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Device {
     Interface(Interface),
-    /// Also a device file, which is mounted like any other file of the host.
+    /// A disk or a device file, which is bind-mounted like any other host file.
     Disk(Disk),
-    /// What a privileged container may do with a device, as the cgroup's controller of devices takes it.
+    /// A device cgroup rule of a privileged container.
     Rule(String),
     Proxy(Proxy),
 }
@@ -37,36 +37,36 @@ pub(crate) enum Device {
 /// How an interface gets into the guest.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub(crate) enum Kind {
-    /// It is one end of a pair. The other end stays on the host.
+    /// One end of a veth pair. The other end stays on the host.
     #[default]
     Pair,
-    /// It shares an interface of the host.
+    /// A macvlan interface on a host interface.
     Macvlan,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub(crate) struct Interface {
     pub(crate) kind: Kind,
-    /// Name of its other end; empty if it has none.
+    /// Name of the host end; empty if there is none.
     pub(crate) host_name: String,
     /// Name inside the guest.
     pub(crate) name: String,
     pub(crate) mac: String,
-    /// `None`: that of the link.
+    /// `None` to inherit the link's MTU.
     pub(crate) mtu: Option<String>,
-    /// The bridge that it is on, or the interface that it shares or is.
+    /// The bridge, the parent interface, or the physical interface.
     pub(crate) link: Option<String>,
     /// Shell command that connects it to a userspace switch.
     pub(crate) hook: Option<String>,
-    /// Whether its other end is on no network.
+    /// Whether the host end is attached to no network.
     pub(crate) loose: bool,
-    /// Settings that only LXC can make, as the guest starts, and undo when it ends.
+    /// Settings that only LXC can apply, when the guest starts, and undo when it stops.
     pub(crate) at_start: Vec<String>,
 }
 
-/// The setting of an interface that is one of the host.
-const MOVED: &str = "type = phys";
-/// Words for how mounts spread.
+/// The setting of a physical interface that moves into the guest.
+const PHYSICAL_TYPE: &str = "type = phys";
+/// Mount propagation options.
 const PROPAGATIONS: [(&str, MsFlags); 4] = [
     ("private", MsFlags::MS_PRIVATE),
     ("shared", MsFlags::MS_SHARED),
@@ -74,15 +74,15 @@ const PROPAGATIONS: [(&str, MsFlags); 4] = [
     ("unbindable", MsFlags::MS_UNBINDABLE),
 ];
 
-/// Returns the flags for such a word, or for one with `r` in front, which also covers the mounts below. `None` for other
-/// mount options.
+/// Returns the flags for a propagation option, including the recursive forms with an `r` prefix. `None` for other mount
+/// options.
 fn propagation(option: &str) -> Option<MsFlags> {
     let flag = |option: &str| PROPAGATIONS.iter().find(|(word, _)| *word == option).map(|(_, flag)| *flag);
     flag(option).or_else(|| Some(flag(option.strip_prefix('r')?)? | MsFlags::MS_REC))
 }
 
 impl Device {
-    /// Whether a guest that has one of the two need not lose it for the other.
+    /// Whether the two devices are equivalent, so that a running guest need not replace one with the other.
     fn is_same(&self, other: &Device) -> bool {
         match (self, other) {
             (Device::Interface(one), Device::Interface(other)) => one.is_same(other),
@@ -97,7 +97,7 @@ impl Device {
         }
     }
 
-    /// Whether a running guest can neither gain nor lose the device.
+    /// Whether the device cannot be hot-plugged or unplugged.
     pub(crate) fn waits_for_start(&self) -> bool {
         matches!(self, Device::Interface(Interface { at_start, .. }) if !at_start.is_empty())
     }
@@ -112,10 +112,10 @@ impl Device {
         }
     }
 
-    /// Whether the device, which the guest loses, must be gone before it gains the `new` one.
-    pub(crate) fn makes_way_for(&self, new: &Device) -> bool {
+    /// Whether this old device must be unplugged before the `new` one is plugged in.
+    pub(crate) fn must_unplug_before(&self, new: &Device) -> bool {
         match (self, new) {
-            // What is mounted below another disk goes with that.
+            // Unmounting a disk also unmounts everything below it.
             (Device::Disk(old), Device::Disk(new)) => {
                 old.path.starts_with(&new.path) || new.path.starts_with(&old.path)
             }
@@ -125,7 +125,7 @@ impl Device {
         }
     }
 
-    /// What the guest knows the device by.
+    /// Returns the device's name or path inside the guest.
     fn place(&self) -> Cow<'_, str> {
         match self {
             Device::Interface(interface) => interface.name.as_str().into(),
@@ -145,7 +145,7 @@ impl Device {
 }
 
 impl Interface {
-    /// Reads LXC's type; `None` if that is no interface.
+    /// Creates an interface of an LXC network type; `None` for `empty`.
     fn of_type(name: &str) -> Option<Self> {
         let new = Interface::default();
         match name {
@@ -156,8 +156,9 @@ impl Interface {
         }
     }
 
-    /// On a logical network, the MTU follows from the host's links, and the need for a hook from its switch. Both may
-    /// change without the user, and are guesses while the switch is unreachable, so they wait for the next start.
+    /// Whether the two interfaces are equivalent. On a logical network, the MTU depends on the host's links, and the
+    /// hook on its switch. Both may change without a user's edit, and are guesses while the switch is unreachable, so
+    /// differences in them wait for the next start.
     fn is_same(&self, other: &Interface) -> bool {
         if self.link.is_some() || self.loose {
             return self == other;
@@ -168,7 +169,7 @@ impl Interface {
 
     fn excludes(&self, other: &Interface) -> bool {
         let is_pair = !self.host_name.is_empty() && self.host_name == other.host_name;
-        // Two that share an interface cannot share an address, too.
+        // Two macvlan interfaces on the same parent cannot have the same MAC address.
         let is_shared = [self, other].iter().all(|one| one.kind == Kind::Macvlan) && self.link == other.link;
         self.name == other.name || is_pair || (is_shared && self.mac == other.mac)
     }
@@ -179,11 +180,14 @@ impl Interface {
         self.kind == Kind::Pair && !self.at_start.iter().any(is_other)
     }
 
-    /// Addresses of the guest for which the host answers on the link.
-    pub(crate) fn answered(&self) -> Vec<IpAddr> {
+    /// Returns the guest's addresses for which the host has proxy ARP/NDP entries on the link.
+    pub(crate) fn proxied_addresses(&self) -> Vec<IpAddr> {
         let address = |setting: &String| {
             let (key, value) = setting.split_once(" = ")?;
-            let address = value.split('/').next().filter(|_| key.ends_with(".address"))?;
+            if !key.ends_with(".address") {
+                return None;
+            }
+            let address = value.split('/').next()?;
             address.parse::<IpAddr>().ok()
         };
         if self.at_start.iter().any(|setting| setting == "l2proxy = 1") {
@@ -193,14 +197,14 @@ impl Interface {
         }
     }
 
-    /// The mode of an interface that shares the hardware address of one of the host.
+    /// Returns the mode of an ipvlan interface.
     pub(crate) fn ipvlan_mode(&self) -> Option<&str> {
         self.at_start.iter().find_map(|setting| setting.strip_prefix("ipvlan.mode = "))
     }
 
-    /// Whether it is this interface of the host, which it will be again when the guest ends.
-    pub(crate) fn took(&self, link: &str) -> bool {
-        self.link.as_deref() == Some(link) && self.at_start.iter().any(|setting| setting == MOVED)
+    /// Whether this is the host's physical interface `link`, which returns to the host when the guest stops.
+    pub(crate) fn is_physical(&self, link: &str) -> bool {
+        self.link.as_deref() == Some(link) && self.at_start.iter().any(|setting| setting == PHYSICAL_TYPE)
     }
 
     fn set(&mut self, key: &str, value: &str) {

@@ -1,11 +1,11 @@
-//! Device files that the host makes for a container, which mounts them: an unprivileged one cannot make any, and the
-//! host's own have owners that it does not know.
+//! Device files that the host creates for a container to bind-mount. An unprivileged container cannot create any, and
+//! the owners of the host's own device files are not in its ID map.
 //!
 //! ```text
 //!   STATE/lxc/<id>/devices/c-4-64-1000000-1000020-660   kind, major and minor number, owner and group on the host, mode
 //! ```
-//! The name says all about a file. So a config that mounts it is a complete record of the device, and a changed device
-//! is another file.
+//! The name encodes all attributes of a file. So a config that mounts it is a complete record of the device, and a
+//! changed device is a different file.
 
 use std::fs::{DirBuilder, Permissions};
 use std::io;
@@ -37,7 +37,9 @@ pub(crate) fn path(directory: &Path, container: &Container, file: &DeviceFile) -
 pub(crate) fn make_all(directory: &Path, guest: &GuestSpec) -> Vec<(String, Error)> {
     let made = |file: &DeviceFile| -> Result<(), Error> {
         let container = guest.container()?;
-        let made = make(&path(directory, container, file)?, file, owner(container, file)?, root_of(container));
+        let path = path(directory, container, file)?;
+        let (uid, gid) = owner(container, file)?;
+        let made = make(&path, file, uid, gid, root_of(container));
         made.map_err(|error| Error::Host(format!("device {}: cannot create its file: {error}", file.device)))
     };
     guest.device_files.iter().filter_map(|file| Some((file.device.clone(), made(file).err()?))).collect()
@@ -74,24 +76,24 @@ fn on_host(container: &Container, kind: IdKind, id: u32) -> Option<u32> {
     }
 }
 
-fn make(path: &Path, file: &DeviceFile, (uid, gid): (u32, u32), root: [Option<u32>; 2]) -> io::Result<()> {
+fn make(path: &Path, file: &DeviceFile, uid: u32, gid: u32, root: [Option<u32>; 2]) -> io::Result<()> {
     block_in_place(|| {
         let directory = path.parent().unwrap_or(path);
         DirBuilder::new().recursive(true).mode(0o700).create(directory)?;
-        // The container's root mounts them when it starts. No other user of the host may reach them: their modes are for the
-        // users of the container.
+        // The container's root mounts the files at its start. No other host user may reach them, because their modes
+        // are meant for the container's users.
         lchown(directory, root[0], root[1])?;
         let kind = match file.kind {
             FileKind::Character => FileType::CharacterDevice,
             FileKind::Block => FileType::BlockDevice,
         };
         match mknodat(CWD, path, kind, Mode::from_raw_mode(file.mode), makedev(file.major, file.minor)) {
-            // Perhaps by a process that was killed before it had finished.
+            // An existing file may come from a process that was killed before it set the owner and mode.
             Ok(()) | Err(Errno::EXIST) => {}
             Err(error) => return Err(error.into()),
         }
         lchown(path, Some(uid), Some(gid))?;
-        // The umask may have taken some of it away.
+        // The umask may have cleared some mode bits.
         std::fs::set_permissions(path, Permissions::from_mode(file.mode))?;
         if statvfs(path)?.flags().contains(FsFlags::ST_NODEV) {
             Err(io::Error::other(format!(

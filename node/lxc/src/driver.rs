@@ -44,7 +44,7 @@ use change::is_changing;
 use discover::Discovered;
 
 /// Capacity of the event queue. While it is full, watchers wait; no event is lost.
-const EVENTS: usize = 1024;
+const EVENT_QUEUE_CAPACITY: usize = 1024;
 
 /// Runs the containers of one node.
 #[derive(Debug)]
@@ -76,7 +76,7 @@ impl LxcDriver {
             return Err(Error::Host("no cgroup hierarchy is mounted: mount cgroup2 at /sys/fs/cgroup".into()));
         }
         let prefix = check_cgroup_prefix(cgroup_prefix)?;
-        let (sender, receiver) = mpsc::channel(EVENTS);
+        let (sender, receiver) = mpsc::channel(EVENT_QUEUE_CAPACITY);
         Ok(LxcDriver {
             lxc_path,
             prefix,
@@ -215,12 +215,12 @@ impl InstanceDriver for LxcDriver {
     async fn inspect(&self, id: InstanceId) -> Result<Option<GuestStatus>, Error> {
         let Some(stamp) = self.stamp(id)? else { return Ok(None) };
         let found = self.status(&stamp, true).await?;
-        // A start that failed early has made no group, but perhaps mounts.
+        // A start that failed early has created no cgroup, but may have created mounts.
         let is_clean = || !self.group(id).exists() && !staged::has_any(self.directory(id).path());
         if found.state != State::Stopped || is_clean() {
             self.renew_lxcfs(&found).await;
             self.renew_proxies(&found).await;
-            self.renew_answers(&found).await;
+            self.restore_neighbour_proxies(&found).await;
             return Ok(Some(found));
         }
         if let Some(_lock) = self.locks.try_lock(id) {
@@ -247,7 +247,9 @@ impl InstanceDriver for LxcDriver {
         let _lock = self.locks.lock(id).await;
         let Some(stamp) = self.stamp(id)? else { return Ok(()) };
         let seen = self.discover(&stamp, true).await?;
-        if let Some(init) = seen.init.filter(|_| !mode.force) {
+        if let Some(init) = seen.init
+            && !mode.force
+        {
             let asked = async {
                 // A frozen guest would not react.
                 if self.group(id).frozen() {

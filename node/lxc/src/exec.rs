@@ -221,7 +221,7 @@ struct LxcProcess {
     code: watch::Receiver<Option<Result<i32, String>>>,
     /// Kept open for `setsid` and `setarch`, which run it by its path.
     _program: Option<Arc<Sealed>>,
-    /// Ends LXC's program soon after its process.
+    /// Terminates LXC's program soon after the process in the guest exits.
     _detacher: Option<Task<()>>,
     /// Kills our child and its group when dropped.
     _waiter: Task<()>,
@@ -252,7 +252,7 @@ impl LxcProcess {
                 }
                 // A short process can end unseen. LXC then waits for the jobs that hold its terminal.
                 let started = !inside || self.inner.is_some() || self.terminal.is_some() && engine.has_zombie_inside();
-                // As early as possible, as output before this gets additional carriage returns.
+                // Switch to raw mode as early as possible: earlier output gets extra carriage returns.
                 is_ready = is_ready || started && self.make_raw()?;
                 // If a signal ends the process while LXC sets it up, LXC exits with 1. A frozen guest may stay that way.
                 let is_early = !is_late && self.inner.as_ref().is_some_and(|(inner, _)| inner.is_before_exec());
@@ -266,7 +266,7 @@ impl LxcProcess {
         }
     }
 
-    /// With a terminal, has LXC's program end soon after its process, even if background jobs run on.
+    /// With a terminal, terminates LXC's program soon after the process exits, even if background jobs still run.
     fn detach_at_end(&mut self) -> io::Result<()> {
         let (Some((engine, _)), Some(terminal)) = (&self.engine, &self.terminal) else { return Ok(()) };
         let inner = self.inner.as_ref().map(|(inner, _)| *inner);
@@ -340,8 +340,8 @@ impl Drop for LxcProcess {
             && inner.alive()
             && let Some(group) = inner.group().filter(|group| *group == inner.pid || *group == self.pid)
         {
-            // With a terminal the process leads a group of its own, with pipes it is in our child's. Not left to the
-            // task's end: once our child is dead, the task knows of no group.
+            // With a terminal the process leads its own group; with pipes it is in our child's. Kill the group here,
+            // because the waiter task cannot find it once our child is dead.
             let group = i32::try_from(group).ok().and_then(rustix::process::Pid::from_raw);
             if let Some(Err(error)) = group.map(|group| rustix::process::kill_process_group(group, Signal::KILL)) {
                 tracing::debug!(instance = %self.id, %error, "cannot kill the process group");

@@ -37,8 +37,8 @@ pub(crate) struct Guest {
     pub(crate) groups: HostIds,
 }
 
-/// Ids on the host of a guest's users or groups: ranges, each with the guest's id for its first one. The first range
-/// begins with the guest's root.
+/// ID map of a guest's users or groups: pairs of the first guest ID and the range of host IDs. The first pair begins
+/// with the guest's root.
 pub(crate) struct HostIds(Vec<(u32, Range<u32>)>);
 
 impl HostIds {
@@ -87,21 +87,22 @@ impl Guest {
         }
     }
 
-    /// From here on, paths are the guest's.
+    /// Moves this thread into the guest's mount namespace.
     pub(crate) fn enter(&self) -> io::Result<()> {
         rustix::thread::set_thread_groups(&[])?;
         Ok(setns(&self.mounts, CloneFlags::CLONE_NEWNS)?)
     }
 
-    /// Works with the rights of the user of the guest who owns `directory`; of its root if the owner is not a user of the
-    /// guest. The host's root has no place in an id-mapped file system, and too many rights: the guest may have replaced
-    /// the directory by a link to one of the host that it may only read.
+    /// Runs `work` with the file system IDs of the owner of `directory`, or of the guest's root if the owner is not in
+    /// the guest's ID map. The host's root is unmapped on an id-mapped mount, and has too many rights: the guest may
+    /// have replaced the directory with a link to a host directory that it may only read.
     pub(crate) fn as_owner<T>(&self, directory: &Path, work: impl FnOnce() -> io::Result<T>) -> io::Result<T> {
         self.as_owner_of(&fs::metadata(directory)?, work)
     }
 
-    /// Like [`Guest::as_owner`], on the name of `path` in its directory. If that belongs to the guest, its mode does not
-    /// count, as for the guest's root. `work` gets the open directory, which the guest cannot replace, and must follow no link.
+    /// Like [`Guest::as_owner`], for the last component of `path`. If the guest owns the parent directory, its mode is
+    /// overridden, as for the guest's root. `work` gets the open directory, which the guest cannot replace, and must
+    /// not follow links.
     pub(crate) fn in_parent<T>(
         &self,
         path: &Path,
@@ -112,7 +113,7 @@ impl Guest {
         let found = directory.metadata()?;
         self.as_owner_of(&found, || {
             if self.users.has(found.uid()) && self.groups.has(found.gid()) {
-                // The kernel drops it with each change to another user.
+                // The kernel drops this capability at each change to a non-root user.
                 let mut sets = capabilities(None)?;
                 sets.effective |= sets.permitted & CapabilitySet::DAC_OVERRIDE;
                 set_capabilities(None, sets)?;

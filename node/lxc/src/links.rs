@@ -1,4 +1,4 @@
-//! Where a path of a guest leads if there are links on the way, such as `/var/run`.
+//! Resolves symbolic links, such as `/var/run`, in a guest's paths.
 //!
 //! LXC mounts nothing behind a link. For one with an absolute target, it even looks for the directory on the host.
 
@@ -10,7 +10,7 @@ use basalt_runtime::fs;
 /// As many as the kernel follows.
 const MAX_LINKS: usize = 40;
 
-/// What the guest has there is not on its root disk.
+/// Directories that are mounted at runtime, so their content is not on the root disk.
 const MOUNTED: [&str; 3] = ["/dev", "/proc", "/sys"];
 
 /// Follows the links in an absolute path of a guest with this root, as the guest would. What does not exist stays as it

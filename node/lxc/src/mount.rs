@@ -21,12 +21,12 @@ use rustix::mount::{MoveMountFlags, OpenTreeFlags, UnmountFlags, move_mount, ope
 
 use crate::guest::{Guest, on_thread};
 use crate::mount_attributes::{add_flags, translate_owners};
-use crate::mount_points::Made;
+use crate::mount_points::CreatedMountPoints;
 use crate::process::Process;
 
 const NONE: Option<&str> = None;
-/// Devices that LXC makes as a guest starts, except where a disk or another device is.
-const OWN: [&str; 6] = ["/dev/full", "/dev/null", "/dev/random", "/dev/tty", "/dev/urandom", "/dev/zero"];
+/// Devices that LXC creates when a guest starts, unless a disk or device occupies the path.
+const DEFAULT_DEVICES: [&str; 6] = ["/dev/full", "/dev/null", "/dev/random", "/dev/tty", "/dev/urandom", "/dev/zero"];
 
 /// A directory or file of the host that the guest sees at `path`.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -34,23 +34,23 @@ pub(crate) struct Disk {
     pub(crate) source: PathBuf,
     pub(crate) path: PathBuf,
     pub(crate) readonly: bool,
-    /// How mounts below it spread. `None`: later ones of the host appear in the guest.
+    /// Mount propagation. With `None`, later mounts on the host appear in the guest.
     pub(crate) propagation: Option<MsFlags>,
-    /// Whether users of the guest own the files of those of the host with the same numbers.
+    /// Whether the mount is id-mapped, so that owners on the host appear as the same numeric IDs in the guest.
     pub(crate) shift: bool,
 }
 
-/// Mounts the disk in the guest, and makes the directory or file that it covers unless there is one. If that fails, nothing
-/// is left of it. `directory` is the guest's runtime directory.
+/// Mounts the disk in the guest, creating the mount point if needed. Cleans up after a failure. `directory` is the
+/// guest's runtime directory.
 pub(crate) async fn attach(init: Process, disk: Disk, directory: PathBuf) -> io::Result<()> {
-    let made = Made::of(&directory);
+    let made = CreatedMountPoints::of(&directory);
     let path = disk.path.clone();
     let attached = on_thread(move || {
         let users = File::open(format!("/proc/{}/ns/user", init.pid))?;
-        // Makes sure that these were the guest's.
+        // This also verifies that the pid, and so the user namespace opened above, belongs to the guest.
         let guest = Guest::open(init)?;
-        // Out of reach once paths are the guest's.
-        let mut made = Made::of(&directory).open()?;
+        // Open the list now: it is unreachable from the guest's mount namespace.
+        let mut made = CreatedMountPoints::of(&directory).open()?;
         let is_dir = disk.source.is_dir();
         let tree = clone(&disk).map_err(at("source", &disk.source))?;
         if disk.shift {
@@ -69,15 +69,15 @@ pub(crate) async fn attach(init: Process, disk: Disk, directory: PathBuf) -> io:
     })
     .await;
     if attached.is_err()
-        && let Err(error) = remove_made(init, &made, path).await
+        && let Err(error) = remove_mount_point(init, &made, path).await
     {
         tracing::warn!(%error, "cannot remove what was made for a disk");
     }
     attached
 }
 
-/// Unmounts the disk in the guest, if it is there, and removes what was made for it. The guest gets one of its [`OWN`]
-/// devices back if that was left out for the disk. `directory` is the guest's runtime directory.
+/// Unmounts the disk in the guest, if it is mounted, and removes a mount point that was created for it. Restores one of
+/// the [`DEFAULT_DEVICES`] devices if the disk had replaced it. `directory` is the guest's runtime directory.
 pub(crate) async fn detach(init: Process, disk: Disk, directory: &Path) -> io::Result<()> {
     let path = disk.path.clone();
     let lacks_own = on_thread(move || {
@@ -86,7 +86,7 @@ pub(crate) async fn detach(init: Process, disk: Disk, directory: &Path) -> io::R
         let source = identity(&disk.source);
         unshare(CloneFlags::CLONE_FS)?;
         guest.enter()?;
-        // The guest may have mounted something over it, which goes, too.
+        // Also unmount whatever the guest has mounted over the disk.
         loop {
             let last = source.is_some() && identity(&disk.path) == source;
             match unmount(&disk.path, UnmountFlags::DETACH) {
@@ -97,20 +97,20 @@ pub(crate) async fn detach(init: Process, disk: Disk, directory: &Path) -> io::R
             }
         }
         let is_device = || std::fs::metadata(&disk.path).is_ok_and(|found| found.file_type().is_char_device());
-        Ok(OWN.iter().any(|own| disk.path == Path::new(own)) && !is_device())
+        Ok(DEFAULT_DEVICES.iter().any(|own| disk.path == Path::new(own)) && !is_device())
     })
     .await?;
-    let made = Made::of(directory);
+    let made = CreatedMountPoints::of(directory);
     if !lacks_own {
-        return remove_made(init, &made, path).await;
+        return remove_mount_point(init, &made, path).await;
     }
     let own = Disk { source: path.clone(), path: path.clone(), readonly: false, propagation: None, shift: false };
     attach(init, own, directory.to_owned()).await?;
     made.forget(&path)
 }
 
-/// Removes the directory or file that was made in the guest for a disk, which is no longer there.
-async fn remove_made(init: Process, made: &Made, path: PathBuf) -> io::Result<()> {
+/// Removes the mount point of an unmounted disk, if it was created for that disk.
+async fn remove_mount_point(init: Process, made: &CreatedMountPoints, path: PathBuf) -> io::Result<()> {
     if !made.has(&path)? {
         return Ok(());
     }
@@ -145,7 +145,7 @@ fn clone(disk: &Disk) -> io::Result<OwnedFd> {
 }
 
 impl Guest {
-    /// Makes a directory or an empty file unless there is one, and adds it to the list of those.
+    /// Creates a directory or an empty file as a mount point unless it exists, and records it in the list `made`.
     fn make(&self, path: &Path, is_dir: bool, made: &mut File) -> io::Result<()> {
         match path.metadata() {
             Ok(found) if found.is_dir() == is_dir => return Ok(()),

@@ -11,7 +11,7 @@ use nix::libc;
 
 const UNCHANGED: libc::mount_attr = libc::mount_attr { attr_set: 0, attr_clr: 0, propagation: 0, userns_fd: 0 };
 
-/// Gives the files in a detached tree of mounts to the users of a namespace that have the numbers of their owners.
+/// Makes a detached tree of mounts id-mapped with the user namespace `users`.
 pub(crate) fn translate_owners(tree: impl AsFd, users: impl AsFd) -> io::Result<()> {
     let userns_fd = u64::try_from(users.as_fd().as_raw_fd()).map_err(io::Error::other)?;
     set(tree, libc::mount_attr { attr_set: libc::MOUNT_ATTR_IDMAP, userns_fd, ..UNCHANGED })

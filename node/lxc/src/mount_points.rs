@@ -1,10 +1,10 @@
-//! Directories and files that a guest has only because a device is mounted on them. They go with the device; what the guest had
-//! before stays.
+//! Mount points that were created in a guest for its devices. They are removed with the device; paths that the guest
+//! already had stay.
 //!
 //! ```text
 //!   STATE/lxc/<id>/made     their paths, one a line
 //! ```
-//! Each is written down before it is made, so that none is unknown after a crash.
+//! Each path is recorded before it is created, so that none is unknown after a crash.
 
 use std::fs::File;
 use std::io;
@@ -18,12 +18,12 @@ use crate::links;
 
 /// The list of one guest.
 #[derive(Debug)]
-pub(crate) struct Made(PathBuf);
+pub(crate) struct CreatedMountPoints(PathBuf);
 
-impl Made {
+impl CreatedMountPoints {
     /// `directory` is the guest's runtime directory.
     pub(crate) fn of(directory: &Path) -> Self {
-        Made(directory.join("made"))
+        CreatedMountPoints(directory.join("made"))
     }
 
     pub(crate) fn has(&self, path: &Path) -> io::Result<bool> {
@@ -66,7 +66,7 @@ impl Made {
     }
 }
 
-/// Whether there is nothing at `path` for a guest with this root. Links lead where they lead inside.
+/// Whether `path` does not exist in a guest with this root. Links are resolved within the root.
 fn lacks(root: &Path, path: &Path) -> bool {
     block_in_place(|| {
         let Ok(root) = open(root, OFlags::PATH | OFlags::DIRECTORY | OFlags::CLOEXEC, Mode::empty()) else {
@@ -87,7 +87,7 @@ mod tests {
     fn only_what_the_guest_lacks_is_made_for_a_device() {
         let place = tempfile::tempdir().unwrap();
         let root = place.path().join("root");
-        let made = Made::of(place.path());
+        let made = CreatedMountPoints::of(place.path());
         std::fs::create_dir_all(root.join("srv")).unwrap();
         // Leads to /srv of the guest, not to that of the host.
         std::os::unix::fs::symlink("/srv", root.join("link")).unwrap();

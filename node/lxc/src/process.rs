@@ -49,7 +49,7 @@ fn is_start(line: &str, lxc_path: &Path, name: &str) -> bool {
         return true;
     }
     let follows = |flag: &str, value: &str| args.windows(2).any(|pair| pair == [flag, value]);
-    // For a moment, the program may be the third word of another's command line: see `seccomp`.
+    // `lxc-start` may briefly be the third word, while `setarch` wraps it: see `seccomp`.
     args.iter().take(3).any(|program| program.ends_with("lxc-start"))
         && follows("-P", &lxc_path.to_string_lossy())
         && follows("-n", name)

@@ -5,9 +5,9 @@
 //!                                                                      connects on the other, and ends with the guest
 //!   STATE/lxc/<id>/proxies/<pid>   by which the next agent knows the process; see `record`
 //! ```
-//! The process outlives the agent. A guest that reboots from inside has another init: the agent starts another process
-//! when it next looks at the guest. It does so, too, when the guest has lost the file of a socket: a guest that boots
-//! often mounts something over the directory.
+//! The process outlives the agent. After a reboot from inside, the guest has a new init, and the agent starts a new
+//! process at its next inspection. It also does so if the guest has lost the socket file: a booting guest often mounts
+//! something over the directory.
 
 mod listen;
 mod pass;
@@ -34,7 +34,7 @@ use record::{Record, records};
 
 /// First argument of the program that makes it serve a proxy.
 pub const COMMAND: &str = "proxy";
-/// What the process says once it serves. Before that, it says why it cannot.
+/// Line that the process prints once it serves. Any other line is an error message.
 const READY: &str = "ready";
 /// How long a process may take to start and, once killed, to end.
 const TIMEOUT: Duration = Duration::from_secs(10);
@@ -64,8 +64,8 @@ impl Proxy {
 
     /// Path of the socket's file, if it has one, and the side that has the file.
     fn file(&self) -> Option<(Side, String)> {
-        // Another release may have written settings that this one cannot read. The next one that listens there removes
-        // the file.
+        // Another release may have written settings that this one cannot read. The next proxy on that path removes the
+        // file.
         let settings = self.settings().ok()?;
         match settings.listen {
             Endpoint::Unix(path) if path.starts_with('/') => Some((settings.bind, path)),
@@ -79,7 +79,8 @@ impl Proxy {
         (side == Side::Instance).then(|| listen::identity(init, &path)).flatten()
     }
 
-    /// Begins to listen on the host. For a guest that is done in [`Listener::serve`]: only then it is certain to run.
+    /// Opens the listening sockets on the host. Sockets in a guest are opened by [`Listener::serve`], once the guest
+    /// runs.
     pub(crate) fn listen(&self) -> io::Result<Listener> {
         let settings = self.settings()?;
         let (sockets, file) = match settings.bind {
@@ -126,7 +127,7 @@ pub(crate) struct Listener {
 }
 
 impl Listener {
-    /// Starts the process that passes on what arrives. `directory` is the guest's runtime directory.
+    /// Starts the forwarding process. `directory` is the guest's runtime directory.
     pub(crate) async fn serve(mut self, runner: &dyn CommandRunner, directory: &Path, init: Process) -> io::Result<()> {
         if self.side == Side::Instance {
             self.sockets = listen::in_guest(init, self.proxy.settings()?).await?;
@@ -161,7 +162,7 @@ impl Listener {
 impl Drop for Listener {
     fn drop(&mut self) {
         if let Some(file) = &self.file {
-            // If it stays, the next one that listens there removes it.
+            // If this fails, the next proxy on that path removes the file.
             let _ = fs::remove_file(file);
         }
     }

@@ -1,8 +1,8 @@
-//! A copy of `lxc-attach` in memory that nobody can change.
+//! An immutable in-memory copy of `lxc-attach`.
 //!
-//! A process that enters a guest shows it its program, as `/proc/PID/exe`. So that the guest cannot overwrite the host's
-//! file, `lxc-attach` copies itself into a sealed memfd and runs again, unless it already runs from one. That is a third
-//! of its time, which a copy that is kept saves. The copy is never mapped here.
+//! A process that enters a guest exposes its executable there, as `/proc/PID/exe`. So that the guest cannot overwrite
+//! the host's file, `lxc-attach` copies itself into a sealed memfd and re-executes, unless it already runs from one.
+//! That takes a third of its run time, which a cached copy saves. The copy is never mapped here.
 //!
 //! Seals protect the content, but not the mode or the owner. A guest that has the host's root could make a shared copy
 //! useless for all others, so such guests get none: LXC makes one for each of their commands.
@@ -20,7 +20,7 @@ use rustix::fs::{MemfdFlags, SealFlags, fcntl_add_seals, memfd_create};
 use rustix::io::Errno;
 
 /// Delay before a copy is retried: the cause of a failure may be transient, such as descriptor exhaustion.
-const RETRY: Duration = Duration::from_secs(600);
+const RETRY_INTERVAL: Duration = Duration::from_secs(600);
 
 /// The copy of one program, made when it is first needed.
 #[derive(Debug, Default)]
@@ -35,8 +35,8 @@ struct Attempt {
 }
 
 impl Attempt {
-    fn holds_for(&self, program: Identity) -> bool {
-        self.of == program && (self.copy.is_some() || self.at.elapsed() < RETRY)
+    fn is_valid_for(&self, program: Identity) -> bool {
+        self.of == program && (self.copy.is_some() || self.at.elapsed() < RETRY_INTERVAL)
     }
 }
 
@@ -50,7 +50,7 @@ fn identity(file: &Metadata) -> Identity {
 /// A sealed copy.
 #[derive(Debug)]
 pub(crate) struct Sealed {
-    /// Leads to the copy only while this value lives. It names our process, so that no child has to inherit the
+    /// Valid only while this value lives. The path is below our `/proc/PID`, so that no child has to inherit the
     /// descriptor.
     pub(crate) path: PathBuf,
     _file: File,
@@ -60,7 +60,7 @@ impl SealedProgram {
     /// Returns a copy of `program` as it is now, or `None` if the program itself has to be run.
     pub(crate) async fn of(&self, program: &Path, runner: &dyn CommandRunner) -> Option<Arc<Sealed>> {
         let of = identity(&fs::metadata(program).ok()?);
-        if let Some(last) = self.lock().as_ref().filter(|last| last.holds_for(of)) {
+        if let Some(last) = self.lock().as_ref().filter(|last| last.is_valid_for(of)) {
             return last.copy.clone();
         }
         let made = working_copy(program, runner).await.map(Arc::new);
@@ -74,7 +74,7 @@ impl SealedProgram {
     }
 }
 
-/// Makes a copy and runs it once: a security module may allow the one and refuse the other.
+/// Makes a copy and runs it once: a security module may allow creating it, but refuse to execute it.
 async fn working_copy(program: &Path, runner: &dyn CommandRunner) -> Result<Sealed, BoxError> {
     let copy = seal(program)?;
     runner.run(Invocation::new(copy.path.to_string_lossy()).arg("--version")).await?;
@@ -84,15 +84,15 @@ async fn working_copy(program: &Path, runner: &dyn CommandRunner) -> Result<Seal
 fn seal(program: &Path) -> io::Result<Sealed> {
     block_in_place(|| {
         let flags = MemfdFlags::CLOEXEC | MemfdFlags::ALLOW_SEALING;
-        // `vm.memfd_noexec` = 1 asks for this flag, 2 refuses it, and kernels before 6.3 do not know it.
+        // `vm.memfd_noexec` = 1 requires this flag, 2 refuses it, and kernels before 6.3 do not know it.
         let mut file = File::from(match memfd_create("lxc-attach", flags | MemfdFlags::EXEC) {
             Err(Errno::INVAL) => memfd_create("lxc-attach", flags)?,
             made => made?,
         });
         io::copy(&mut File::open(program)?, &mut file)?;
-        // Nobody can run a file while somebody has it open for writing.
+        // Read-only, because a file that is open for writing cannot be executed.
         file.set_permissions(Permissions::from_mode(0o500))?;
-        // LXC runs itself again unless it finds all of these.
+        // LXC re-executes itself unless all of these seals are set.
         fcntl_add_seals(&file, SealFlags::SEAL | SealFlags::SHRINK | SealFlags::GROW | SealFlags::WRITE)?;
         let path = std::fs::canonicalize("/proc/self")?.join(format!("fd/{}", file.as_raw_fd()));
         Ok(Sealed { path, _file: file })

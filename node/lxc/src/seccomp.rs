@@ -35,7 +35,7 @@ swapoff errno 1
 acct errno 1
 ";
 
-/// Operations of a ring, which can create sockets, pass no filter. Programs fall back to ordinary calls.
+/// io_uring operations can create sockets and bypass seccomp. Programs fall back to ordinary system calls.
 const NO_IO_URING: &str = "io_uring_setup errno 38\n";
 
 /// Line of a profile that allows only calls of the guest's own architecture. To LXC, it is a comment.
@@ -48,15 +48,16 @@ pub(crate) fn denies_vsock(container: &LowLevel) -> bool {
     matches!(container.syscalls, Syscalls::Deny { default: true, .. })
 }
 
-/// Whether only the filter keeps a container from vsock. Then it must also deny the ways around its rule: io_uring, and
-/// the calls of 32-bit x86 programs, whose socketcall(2) has the address family where no filter can read it.
-pub(crate) fn guards_vsock_alone(container: &LowLevel, has_apparmor: bool) -> bool {
+/// Whether only seccomp blocks a container's access to vsock. Then the filter must also deny the ways around its rule:
+/// io_uring, and 32-bit x86 system calls, whose socketcall(2) passes the address family in memory that a filter cannot
+/// read.
+pub(crate) fn blocks_vsock_without_apparmor(container: &LowLevel, has_apparmor: bool) -> bool {
     denies_vsock(container) && !has_apparmor
 }
 
 /// Returns the profile of a container.
 pub(crate) fn profile(container: &LowLevel, has_apparmor: bool) -> String {
-    let is_alone = guards_vsock_alone(container, has_apparmor);
+    let is_alone = blocks_vsock_without_apparmor(container, has_apparmor);
     let denies_compat = container.deny_compat || (is_alone && cfg!(target_arch = "x86_64"));
     let own = if denies_compat { format!("{OWN_CALLS}\n") } else { String::new() };
     match &container.syscalls {
@@ -79,8 +80,8 @@ pub(crate) fn engine(directory: &Directory, program: &Path) -> Invocation {
     }
 }
 
-/// Returns shell script lines that do the same for the command after `exec $as`. LXC's monitor starts the script, which
-/// therefore begins with the architecture that the last profile needed.
+/// Returns the shell equivalent of [`engine`], for the command after `exec $as`. LXC's monitor starts the script, which
+/// therefore inherits the personality of the previous profile.
 pub(crate) fn choose_machine() -> String {
     format!(
         r#"as=

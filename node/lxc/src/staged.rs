@@ -1,17 +1,18 @@
-//! Directories and files that the host mounts once more for a guest, with the options of a disk, or from within its source.
+//! Staging mounts: bind mounts that the host prepares for a guest, with a disk's options or of a path within its
+//! source.
 //!
 //! ```text
 //!   /srv/data --bind--> /run/basalt/mounts/GUEST/single,noexec=!srv!data --LXC or `mount`--> the guest
 //!                       GUEST: its runtime directory, as in !var!lib!basalt!lxc!<id>. A tmpfs is mounted there.
 //! ```
-//! LXC mounts disks with the rights of the guest, which can neither leave out what is mounted below a directory, nor change
-//! all options, nor reach a directory that is closed to it. And the guest could undo the options that LXC sets, including
-//! `ro`. The name says all about such a mount. So a config with its path is a complete record of the disk, and a changed
-//! disk is another mount. It stays until the guest ends, which may reboot without the agent.
+//! LXC mounts disks with the guest's rights, which cannot exclude submounts, change all options, or reach a directory
+//! that is closed to the guest. The guest could also undo the options that LXC sets, including `ro`. A staging mount's
+//! name encodes all its settings. So a config with its path is a complete record of the disk, and a changed disk is a
+//! different mount. The mount stays until the guest stops, because the guest may reboot without the agent.
 //!
-//! **Invariants.** Nothing here removes a file: the files are those of users. Mounts are only detached, and the empty
-//! places for them go with their tmpfs. Each mount is complete when it gets to its place. It follows the mounts of its
-//! source, but never the other way round: what is unmounted here stays mounted there.
+//! **Invariants.** This module never removes a file, as the files belong to users. Mounts are only detached, and the
+//! empty mount points disappear with their tmpfs. Each mount has all its options before it is attached. Mount events
+//! propagate from the source, never to it: what is unmounted here stays mounted there.
 
 use std::fs::{DirBuilder, File};
 use std::io::{self, ErrorKind, Read, Write};
@@ -39,8 +40,8 @@ const ROOT: &str = "/run/basalt/mounts";
 const MAX_NAME: usize = 255;
 const NONE: Option<&str> = None;
 
-/// How the host opens what is within the source of a disk, where guests may write: without leaving it.
-const WITHIN: ResolveFlags = ResolveFlags::BENEATH
+/// Resolve flags that keep a lookup inside a disk's source, which guests can write to.
+const RESOLVE_WITHIN_SOURCE: ResolveFlags = ResolveFlags::BENEATH
     .union(ResolveFlags::NO_SYMLINKS)
     .union(ResolveFlags::NO_MAGICLINKS)
     .union(ResolveFlags::NO_XDEV);
@@ -100,12 +101,13 @@ pub(crate) fn remove_all(runtime: &Path) -> io::Result<()> {
     ignore_missing(fs::remove_dir(directory))
 }
 
-/// Whether there are mounts for a guest, or what is left of them.
+/// Whether a guest has staging mounts, or leftovers of them.
 pub(crate) fn has_any(runtime: &Path) -> bool {
     fs::exists(directory(runtime))
 }
 
-/// The nodes of one host, between which a guest may move, have different runtime directories for it.
+/// Returns the directory of a guest's staging mounts. It is named after the runtime directory, which differs between
+/// nodes that share a host.
 fn directory(runtime: &Path) -> PathBuf {
     Path::new(ROOT).join(escape(&runtime.to_string_lossy()))
 }
@@ -166,8 +168,8 @@ fn open_within(disk: &Disk) -> io::Result<OwnedFd> {
     block_in_place(|| {
         let source = open(&disk.source, OFlags::PATH | OFlags::DIRECTORY | OFlags::CLOEXEC, Mode::empty())?;
         loop {
-            match openat2(&source, &disk.within, OFlags::PATH | OFlags::CLOEXEC, Mode::empty(), WITHIN) {
-                // Something was renamed meanwhile.
+            match openat2(&source, &disk.within, OFlags::PATH | OFlags::CLOEXEC, Mode::empty(), RESOLVE_WITHIN_SOURCE) {
+                // A concurrent rename interrupted the lookup: retry.
                 Err(Errno::AGAIN) => {}
                 Err(Errno::LOOP) => {
                     return Err(io::Error::other(format!("a component of {} is a link", disk.within.display())));
@@ -214,23 +216,23 @@ async fn make_at(runtime: &Path, place: &Path, disk: &Disk, container: &Containe
     let at = place.to_owned();
     let runtime = runtime.to_owned();
     let is_privileged = container.privileged;
-    let tree = on_thread(move || detached(&runtime, &source, &at, is_privileged)).await?;
+    let tree = on_thread(move || detached_mount(&runtime, &source, &at, is_privileged)).await?;
     Ok(block_in_place(|| move_mount(&tree, "", CWD, place, MoveMountFlags::MOVE_MOUNT_F_EMPTY_PATH))?)
 }
 
-/// Makes the directory for the mounts of a guest, whose root has this `group` on the host. Only its tmpfs has the places
-/// for them. So LXC finds none where the mounts are not, as in the mount namespace of an earlier agent: a guest that
-/// reboots there fails to start, instead of getting empty directories.
+/// Creates the directory for a guest's staging mounts; the guest's root has this `group` on the host. The mount points
+/// exist only in its tmpfs. So in a mount namespace without the mounts, such as an earlier agent's, a rebooting guest
+/// fails to start instead of getting empty directories.
 fn make_directory(directory: &Path, group: Option<u32>) -> io::Result<()> {
     block_in_place(|| {
         if !is_mounted(directory)? {
             DirBuilder::new().recursive(true).mode(0o711).create(directory)?;
-            // The guest's root mounts from there. Other users of the host may have no way to the source itself.
+            // Only the guest's root may enter: other users of the host may lack access to the source itself.
             let group = group.map(|group| format!(",gid={group}")).unwrap_or_default();
             let options = format!("mode=710{group}");
             mount(Some("tmpfs"), directory, Some("tmpfs"), MsFlags::empty(), Some(options.as_str()))?;
         }
-        // Guests that have the host's /run as a disk would get all mounts otherwise.
+        // Make it private: otherwise guests that have the host's /run as a disk would receive all mounts.
         Ok(mount(NONE, directory, NONE, MsFlags::MS_PRIVATE, NONE)?)
     })
 }
@@ -242,16 +244,16 @@ fn is_mounted(place: &Path) -> io::Result<bool> {
     Ok(mounts.split(|byte| *byte == b'\n').any(point))
 }
 
-/// Returns a mount of the disk's source with all its options, which is nowhere yet. It is made at `place` in a copy of
-/// the host's mounts, which ends with the thread, even if the agent is killed.
-fn detached(runtime: &Path, disk: &Disk, place: &Path, is_privileged: bool) -> io::Result<OwnedFd> {
+/// Returns a detached mount of the disk's source with all its options. It is built at `place` in a private mount
+/// namespace, which ends with the thread, even if the agent is killed.
+fn detached_mount(runtime: &Path, disk: &Disk, place: &Path, is_privileged: bool) -> io::Result<OwnedFd> {
     let is_single = disk.options.is_single;
     let flags = flags(disk);
     let is_restricted = flags.iter().any(|flag| flag.restricts());
     unshare(CloneFlags::CLONE_NEWNS)?;
     mount(NONE, "/", NONE, MsFlags::MS_REC | MsFlags::MS_SLAVE, NONE)?;
     if !is_single && Path::new(ROOT).starts_with(disk.source.canonicalize()?) {
-        // A disk with the whole host would have the mounts of all other guests, and double them with each such disk.
+        // A disk of the host's `/` would include the mounts of all other guests, and each such disk would double them.
         for directory in fs::read_dir(ROOT)? {
             let directory = directory?.path();
             if !place.starts_with(&directory) {
@@ -260,10 +262,11 @@ fn detached(runtime: &Path, disk: &Disk, place: &Path, is_privileged: bool) -> i
         }
     }
     if is_restricted && !is_single {
-        leave_out_volumes(runtime, &disk.source)?;
+        unmount_volumes(runtime, &disk.source)?;
     }
     let below = if is_single { MsFlags::empty() } else { MsFlags::MS_REC };
-    // Open until it is mounted. Only now: the kernel mounts nothing that was opened before the mounts were copied.
+    // Keep this open until it is mounted. Open it only after `unshare`: the kernel refuses to bind a file from the old
+    // mount namespace.
     let within = if is_whole(disk) { None } else { Some(open_within(disk)?) };
     let source = within.as_ref().map(|found| PathBuf::from(format!("/proc/self/fd/{}", found.as_raw_fd())));
     mount(Some(source.as_ref().unwrap_or(&disk.source)), place, NONE, MsFlags::MS_BIND | below, NONE)?;
@@ -282,9 +285,9 @@ fn detached(runtime: &Path, disk: &Disk, place: &Path, is_privileged: bool) -> i
     Ok(open_tree(CWD, place, flags)?)
 }
 
-/// Unmounts the pools and volumes of the member in this thread, if they are below the source. A copy that does not follow
-/// the host would keep them busy.
-fn leave_out_volumes(runtime: &Path, source: &Path) -> io::Result<()> {
+/// Unmounts the member's pools and volumes in this thread's namespace, if they are below the source. A private copy of
+/// their mounts would keep them busy.
+fn unmount_volumes(runtime: &Path, source: &Path) -> io::Result<()> {
     // The runtime directory is `STATE/lxc/ID`.
     let Some(state) = runtime.ancestors().nth(2) else { return Ok(()) };
     let state = fs::canonicalize(state)?;
@@ -301,9 +304,9 @@ fn leave_out_volumes(runtime: &Path, source: &Path) -> io::Result<()> {
     Ok(())
 }
 
-/// Moves this thread into a copy of its mounts whose options nobody can lift. The kernel locks them only in a copy for
-/// another user namespace, which a process with threads cannot create. Disks that are hot-plugged, or whose owners are
-/// translated, reach their guest without such a copy.
+/// Moves this thread into a mount namespace whose mount options are locked. The kernel locks them only in a copy for
+/// another user namespace, which a multi-threaded process cannot create. Hot-plugged and id-mapped disks reach their
+/// guest without such a copy.
 #[expect(clippy::disallowed_methods, reason = "the process must inherit the mounts of this very thread")]
 fn lock_options() -> io::Result<()> {
     let mut helper = Command::new("/usr/bin/unshare")

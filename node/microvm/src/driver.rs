@@ -37,11 +37,11 @@ use basalt_vmm::protocol::{self, Counters, Request};
 use tokio::sync::{OnceCell, mpsc};
 
 use host::Host;
-use supervise::Carers;
+use supervise::RunningGuests;
 
 const PROGRAM: &str = "basalt-vmm";
 /// Capacity of the event queue. While it is full, watchers wait; no event is lost.
-const EVENTS: usize = 1024;
+const EVENT_QUEUE_CAPACITY: usize = 1024;
 /// A booting guest does not react to its power button.
 const POWER_BUTTON_INTERVAL: Duration = Duration::from_secs(2);
 
@@ -50,10 +50,10 @@ const POWER_BUTTON_INTERVAL: Duration = Duration::from_secs(2);
 pub struct MicroDriver {
     host: Arc<Host>,
     boot: String,
-    /// The program, and what it has found out about this host.
+    /// Path of `basalt-vmm`, and the host capabilities that it has probed.
     offer: OnceCell<(PathBuf, protocol::Host)>,
     watcher: Watcher,
-    carers: Carers,
+    running_guests: RunningGuests,
     events: Mutex<Option<mpsc::Receiver<Event>>>,
     locks: InstanceLocks,
     sockets: Sockets,
@@ -72,9 +72,9 @@ impl MicroDriver {
         let root = create_engine_directory(&state_dir, "micro")?;
         let prefix = check_cgroup_prefix(cgroup_prefix)?;
         let host = Arc::new(Host { root, prefix, runner, layout, shared: Arc::default() });
-        let (sender, receiver) = mpsc::channel(EVENTS);
+        let (sender, receiver) = mpsc::channel(EVENT_QUEUE_CAPACITY);
         Ok(MicroDriver {
-            carers: Carers::new(Arc::clone(&host), sender.clone()),
+            running_guests: RunningGuests::new(Arc::clone(&host), sender.clone()),
             host,
             boot: boot_id()?,
             offer: OnceCell::new(),
@@ -85,7 +85,7 @@ impl MicroDriver {
         })
     }
 
-    /// The program, and what it offers here; the error says why there can be no microVMs.
+    /// Returns the path of `basalt-vmm` and the host's capabilities. The error says why microVMs cannot run.
     async fn offer(&self) -> Result<&(PathBuf, protocol::Host), Error> {
         let ask = async || {
             if !fs::exists("/dev/kvm") {
@@ -197,7 +197,7 @@ impl InstanceDriver for MicroDriver {
     async fn destroy(&self, id: InstanceId) -> Result<(), Error> {
         let _lock = self.locks.lock(id).await;
         if !self.has(id) {
-            // The control group of this name may be that of the other engine.
+            // A cgroup of this name may belong to the other VM engine.
             return Ok(());
         }
         self.kill_guest(id).await?;
@@ -220,7 +220,7 @@ impl InstanceDriver for MicroDriver {
         Ok(Usage {
             memory_total: status.memory.min(hardware.memory),
             cpus: hardware.processors,
-            // Those in the control group are the monitor's, not the guest's.
+            // The cgroup's processes are the monitor's, not the guest's.
             processes: 0,
             steal_ns: steal(Path::new(&format!("/proc/{}/task", process.pid))),
             disks: disks.map(|(used, name)| (name, used)).collect(),

@@ -30,8 +30,8 @@ pub(crate) struct Card {
 }
 
 impl Card {
-    /// Whether a guest that has this one does not need the other. On a logical network, the MTU and the switch's commands change
-    /// without the user.
+    /// Whether the two cards are equivalent. On a logical network, the MTU and the switch's commands can change without
+    /// a user's edit, and are ignored.
     fn is_same(&self, other: &Card) -> bool {
         let what = |card: &Card| {
             (
@@ -84,7 +84,7 @@ fn disks(guest: &GuestSpec) -> Result<Vec<Disk>, Error> {
 }
 
 impl Hardware {
-    /// What a guest gets that boots now.
+    /// Returns the hardware for a guest that boots now.
     pub(crate) fn of(guest: &GuestSpec) -> Result<Self, Error> {
         let card = |nic| {
             let tap = Tap::of(nic)?;
@@ -101,10 +101,8 @@ impl Hardware {
         })
     }
 
-    /// The hardware that a guest had, made from these files and taps of this host. A copy has addresses of its own.
-    ///
-    /// # Errors
-    /// Says which device is missing.
+    /// Returns the hardware that a guest `had`, backed by the files and taps of `self`. A copy gets its own MAC
+    /// addresses. The error names a missing device.
     pub(crate) fn like(&self, had: &Hardware, is_copy: bool) -> Result<Hardware, String> {
         let missing = |name: &str| format!("it had the device {name}, which was removed or changed");
         let disk = |known: &Disk| {
@@ -128,7 +126,7 @@ impl Hardware {
         })
     }
 
-    /// Names the devices that a guest with this hardware would gain, lose or get again with the `wanted` one.
+    /// Names the devices that would be added, removed or replaced by a change to `wanted`.
     pub(crate) fn changed_devices<'a>(&'a self, wanted: &'a Hardware) -> Vec<&'a str> {
         let missing = |one: &'a Hardware, other: &'a Hardware| {
             let is_same = |a: &Disk, b: &Disk| {
@@ -145,14 +143,14 @@ impl Hardware {
         names
     }
 
-    /// Whether a guest with this hardware has a device that the `wanted` one would leave to others: a disk, or a card.
+    /// Whether a change to `wanted` would take the disk or card `name` from the guest.
     pub(crate) fn would_lose(&self, name: &str, wanted: &Hardware) -> bool {
         let path = |of: &Hardware| of.disks.iter().find(|disk| disk.name == name).map(|disk| disk.path.clone());
         let has_card = |of: &Hardware| of.cards.iter().any(|card| card.name == name);
         path(self).is_some_and(|own| path(wanted) != Some(own)) || (has_card(self) && !has_card(wanted))
     }
 
-    /// What the monitor is started with. `directory` is the runtime directory.
+    /// Returns the monitor's configuration. `directory` is the runtime directory.
     pub(crate) fn config(&self, guest: &GuestSpec, directory: &Path) -> Result<Config, Error> {
         let vm = guest.vm()?;
         let micro = vm.micro.clone().unwrap_or_default();

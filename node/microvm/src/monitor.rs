@@ -48,7 +48,7 @@ impl Answers {
     }
 }
 
-/// A guest can choose a part of what its monitor says, such as the names of files.
+/// Sanitizes a monitor's message. A guest controls parts of it, such as file names.
 pub(crate) fn printable(text: &str) -> String {
     text.chars().map(|letter| if letter.is_control() { ' ' } else { letter }).take(1000).collect()
 }
@@ -71,7 +71,7 @@ impl Monitor {
     }
 
     /// Sends a request with a file, and waits for the answer for as long as that takes.
-    pub(crate) async fn ask_with<T: DeserializeOwned>(
+    pub(crate) async fn request_with_file<T: DeserializeOwned>(
         &self,
         doing: &'static str,
         request: Request,
@@ -81,7 +81,7 @@ impl Monitor {
         let (why, cause) = match asked.await {
             Ok(Ok(answer)) => return Ok(answer),
             Ok(Err(Failure { why, cause })) => (why, cause),
-            // If it has ended, it has said why.
+            // A monitor that has exited has logged the reason.
             Err(error) => match log_tail(&self.directory.file(LOG)) {
                 log if log.is_empty() => (format!("its monitor does not answer: {error}"), Cause::Other),
                 log => (log, Cause::Other),
@@ -108,14 +108,14 @@ impl Monitor {
                 limit.as_secs()
             ))))
         };
-        tokio::time::timeout(limit, self.ask_with(doing, request, None)).await.unwrap_or_else(late)
+        tokio::time::timeout(limit, self.request_with_file(doing, request, None)).await.unwrap_or_else(late)
     }
 
     pub(crate) async fn ask<T: DeserializeOwned>(&self, doing: &'static str, request: Request) -> Result<T, Error> {
         self.ask_within(TIMEOUT, doing, request).await
     }
 
-    /// Sends a request that is only confirmed.
+    /// Sends a request whose reply has no data.
     pub(crate) async fn notify(&self, doing: &'static str, request: Request) -> Result<(), Error> {
         self.ask(doing, request).await
     }

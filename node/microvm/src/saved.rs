@@ -32,9 +32,9 @@ const BLOCK: usize = 64 << 10;
 /// What another monitor must know about a VM to resume it.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub(crate) struct Description {
-    /// Distinguishes it from those of QEMU.
+    /// Distinguishes this description from QEMU's.
     pub(crate) engine: String,
-    /// The instance that the guest takes itself for. `None` for a copy that has not learned its own identity yet.
+    /// The instance whose identity the guest has. `None` for a copy that has not received its own identity yet.
     pub(crate) identity: Option<InstanceId>,
     pub(crate) processor: Processor,
     pub(crate) hardware: Hardware,
@@ -42,9 +42,9 @@ pub(crate) struct Description {
 
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct Head {
-    /// The agent's name for the memory, which it may use again.
+    /// The agent's name for the memory, which may be reused.
     pub(crate) name: Uuid,
-    /// The same only for copies of one file.
+    /// Identifies the content: equal only for copies of the same file.
     pub(crate) content: Uuid,
     #[serde(rename = "machine")]
     pub(crate) vm: Description,
@@ -67,7 +67,7 @@ pub(crate) fn begin(directory: &Path) -> io::Result<File> {
     create_new(&directory.join(MEMORY))
 }
 
-/// Makes the memory count, which must be on its disk.
+/// Marks the saved memory as valid. The memory file must already be synced.
 pub(crate) fn commit(directory: &Path, head: &Head) -> io::Result<()> {
     let mut file = create_new(&directory.join(NEXT_HEAD))?;
     file.write_all(&serde_json::to_vec(head)?)?;
@@ -78,7 +78,7 @@ pub(crate) fn commit(directory: &Path, head: &Head) -> io::Result<()> {
 
 /// Deletes saved memory, and parts of it.
 pub(crate) fn remove(directory: &Path) -> io::Result<()> {
-    // After a loss of power it must not be back, as the disk has changed by then.
+    // Sync the removal: the memory must not reappear after a power failure, as the disk has changed by then.
     ignore_missing(std::fs::remove_file(directory.join(HEAD)).and_then(|()| File::open(directory)?.sync_all()))?;
     [NEXT_HEAD, MEMORY].into_iter().try_for_each(|name| ignore_missing(std::fs::remove_file(directory.join(name))))
 }
@@ -89,13 +89,13 @@ pub(crate) fn open(directory: &Path) -> io::Result<File> {
 
 /// Memory that copies have in common, by [`Head::content`].
 ///
-/// Each copy has a file of its own, and the host caches each file by itself. So all map one sealed file in memory instead. That
-/// of a sibling would keep its volume from being deleted.
+/// Each copy has its own file, which the host would cache separately. So all copies map one sealed memfd instead.
+/// Mapping a sibling's file would keep that sibling's volume from being deleted.
 #[derive(Debug, Default)]
 pub(crate) struct Shared(Mutex<BTreeMap<Uuid, Weak<File>>>);
 
 impl Shared {
-    /// Returns the memory that is saved in the directory. Later copies get the same for as long as somebody holds it. Blocks.
+    /// Returns the memory saved in the directory. Later copies share the same file while it is referenced. Blocks.
     pub(crate) fn open(&self, directory: &Path, content: Uuid) -> io::Result<Arc<File>> {
         let mut files = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         files.retain(|_, file| file.strong_count() > 0);

@@ -14,7 +14,7 @@ use crate::{DnsName, HwAddr, IfName};
 pub struct Policy {
     /// All managed bridges.
     pub bridges: BTreeMap<IfName, Bridge>,
-    /// A group that keeps its pointer from one policy to the next costs almost no time.
+    /// An unchanged group keeps its `Arc` from one policy to the next, so that it is compared by pointer.
     pub groups: BTreeMap<GroupId, Arc<Group>>,
     /// Interfaces of guests that are known not to be confined. Any other interface keeps its rules while it is on a
     /// bridge: its guest may still be running.
@@ -58,11 +58,11 @@ pub struct Group {
     /// Addresses of guests on any bridge.
     pub addresses: BTreeSet<IpAddr>,
     pub subnets: Vec<IpNet>,
-    /// Whose DNS queries the group's resolver answers.
+    /// The interfaces whose DNS queries the group's resolver answers.
     pub clients: BTreeSet<HwAddr>,
-    /// The only instance names that it resolves, below the bridge's domain.
+    /// The only instance names that the group's resolver knows, below the bridge's domain.
     pub names: Vec<(DnsName, IpAddr)>,
-    /// Whether a client may be running.
+    /// Whether one of the `clients` may be running.
     pub is_active: bool,
 }
 
@@ -70,17 +70,17 @@ pub struct Group {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Port {
     pub name: IfName,
-    /// `None` if it may send from any address.
+    /// `None` if the guest may send from any address.
     pub sources: Option<Sources>,
 }
 
 /// The addresses from which a confined interface may send.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Sources {
-    /// Without one, it can send nothing.
+    /// Without a MAC address, the interface can send nothing.
     pub mac: Option<HwAddr>,
     pub addresses: Vec<IpAddr>,
-    /// Subnets that are routed to it.
+    /// Subnets that are routed to the interface.
     pub routes: Vec<IpNet>,
 }
 

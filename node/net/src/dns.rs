@@ -9,9 +9,8 @@
 //! by both if both are configured. Anyone else gets REFUSED, whether the zone exists or not. A transfer (RFC 5936) uses
 //! one zone set from its first message to its last, whatever changes meanwhile.
 //!
-//! **Serials.** A zone's serial is the version of the replicated state at which this member last saw its content
-//! change. It grows with every change, members agree on it once they have seen the change, and a restarted member is
-//! never behind. A change outside the state (DHCP addresses of guests on bridges) adds one.
+//! **Serials.** A zone's serial is the time in seconds at which this member last saw its content change, or the previous
+//! serial plus one if that is later. See [`Serials`].
 //!
 //! **Failure.** A packet that is not a query is dropped, or refused if it has an id. Requests, connections, time and
 //! memory are bounded; see [`serve()`].

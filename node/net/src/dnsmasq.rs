@@ -30,14 +30,14 @@ use tracing::{info, warn};
 use crate::{BridgeSpec, DnsName, Error, HwAddr, IfName, error::command, state::State};
 use argv::Files;
 use hosts::Hosts;
-pub(crate) use lines::{rejection, take_lines};
+pub(crate) use lines::{rejection, store_user_lines};
 use process::Daemon;
 
 const HOSTS: &str = "hosts";
 const NAMES: &str = "names";
 const OPTIONS: &str = "options";
 const TAGS: &str = "tags";
-/// Names of the guests of all hosts, and those of them that dnsmasq has loaded.
+/// The file with the names of the guests of all hosts, and a copy of the version that dnsmasq has loaded.
 const ALL_NAMES: &str = "names.all";
 const ALL_LOADED: &str = "names.loaded";
 const LOADED: &str = "hosts.loaded";
@@ -71,13 +71,13 @@ pub(crate) async fn ensure(
     }
     let user = user(&state.path(HOSTS));
     let start = || -> Result<(Vec<String>, String), Error> {
-        let lines = state.read(lines::TAKEN)?;
-        let files = files(state, lines.is_some().then_some(lines::TAKEN));
+        let lines = state.read(lines::ACCEPTED_LINES)?;
+        let files = files(state, lines.is_some().then_some(lines::ACCEPTED_LINES));
         Ok((argv::args(spec, &files, &user), argv::tag(spec, index, lines.as_deref())))
     };
     let (args, tag) = start()?;
-    if let Some(daemon) = process::named(&state.path(PID))
-        && daemon.is(&args, &tag)
+    if let Some(daemon) = process::from_pid_file(&state.path(PID))
+        && daemon.matches_invocation(&args, &tag)
         && reload(state, spec, &daemon, &hosts).await?
     {
         return Ok(());
@@ -85,21 +85,21 @@ pub(crate) async fn ensure(
     // If the pid file is lost or wrong, dnsmasq may still be running.
     let running = find(state, bridge).await?;
     if let [daemon] = running.as_slice()
-        && daemon.is(&args, &tag)
+        && daemon.matches_invocation(&args, &tag)
         && reload(state, spec, daemon, &hosts).await?
     {
         return Ok(());
     }
-    // Before the old process is stopped, which then keeps serving if the disk is full.
+    // Write before stopping the old process, so that it keeps serving if the disk is full.
     write_tags(state, spec)?;
     if !running.is_empty() {
         info!(%bridge, "restarting dnsmasq: its configuration changed");
         stop(state, bridge).await?;
     }
-    let gone = hosts.gone(&state.read(LOADED)?.unwrap_or_default());
+    let gone = hosts.removed_clients(&state.read(LOADED)?.unwrap_or_default());
     if let Some(text) = state.read(LEASES)? {
         let left = lease::without(&text, &gone);
-        // It would answer for the names in the file, also for those from the time of another `dns.mode`.
+        // dnsmasq resolves the names in the lease file, including those left from an earlier `dns.mode`.
         let left = if spec.dns_client_names { left } else { lease::without_names(&left, &hosts.given_names()) };
         state.write(LEASES, &left)?;
     }
@@ -109,21 +109,21 @@ pub(crate) async fn ensure(
     let mut done = Ok(());
     if let Err(error) = run((args, tag)).await {
         let failed = command(bridge, "start dnsmasq", error);
-        // The lines of the user may be to blame.
-        let Some(lines) = state.read(lines::TAKEN)? else { return Err(failed) };
-        state.forget(lines::TAKEN)?;
+        // The user's `raw.dnsmasq` lines may be the cause, so try without them.
+        let Some(lines) = state.read(lines::ACCEPTED_LINES)? else { return Err(failed) };
+        state.forget(lines::ACCEPTED_LINES)?;
         if run(start()?).await.is_err() {
-            state.write(lines::TAKEN, &lines)?;
+            state.write(lines::ACCEPTED_LINES, &lines)?;
             return Err(failed);
         }
-        done = Err(lines::blame(state, spec, &lines));
+        done = Err(lines::record_failing_lines(state, spec, &lines));
     }
     state.write(LOADED, &hosts.text())?;
     done
 }
 
-/// Makes an adopted dnsmasq reload its static leases and names, unless it has these already, and release the leases of
-/// clients that are gone. Returns whether it did; otherwise it has to be restarted.
+/// Makes an adopted dnsmasq reload its static leases and names if they have changed, and release the leases of removed
+/// clients. Returns `false` if dnsmasq has to be restarted instead.
 async fn reload(state: &State, spec: &BridgeSpec, daemon: &Daemon, hosts: &Hosts) -> Result<bool, Error> {
     let before = state.read(LOADED)?;
     let now = hosts.text();
@@ -131,12 +131,12 @@ async fn reload(state: &State, spec: &BridgeSpec, daemon: &Daemon, hosts: &Hosts
         return Ok(true);
     }
     let before = before.unwrap_or_default();
-    // While it runs, a lease keeps its name until it gets another one.
-    if hosts.takes_names(&before) {
+    // A running dnsmasq can replace the name of a lease, but cannot remove it.
+    if hosts.removes_names(&before) {
         return Ok(false);
     }
     signal(&spec.name, daemon.pid, Signal::SIGHUP, "reload dnsmasq")?;
-    let gone = hosts.gone(&before);
+    let gone = hosts.removed_clients(&before);
     if !release::release(state, spec.ipv4.map(|net| net.addr()), &gone).await? {
         return Ok(false);
     }
@@ -144,7 +144,7 @@ async fn reload(state: &State, spec: &BridgeSpec, daemon: &Daemon, hosts: &Hosts
     Ok(true)
 }
 
-/// Releases those of these IPv4 leases that exist. One that dnsmasq keeps is released by the next call.
+/// Releases the IPv4 leases in `ended` that exist. If dnsmasq keeps one, the next call tries again.
 pub(crate) async fn end_leases(
     state: &State,
     spec: &BridgeSpec,
@@ -155,8 +155,8 @@ pub(crate) async fn end_leases(
     release::release(state, spec.ipv4.map(|net| net.addr()), &clients).await.map(drop)
 }
 
-/// Replaces the names of the guests of all hosts. They are apart from the static leases, so that starting a guest does
-/// not take longer in a large cluster.
+/// Replaces the names of the guests of all hosts. They are kept separate from the static leases, so that starting a
+/// guest does not take longer in a large cluster.
 pub(crate) async fn ensure_names(state: &State, spec: &BridgeSpec, names: &[(DnsName, IpAddr)]) -> Result<(), Error> {
     let Some(domain) = &spec.dns_domain else { return Ok(()) };
     // Otherwise, dnsmasq would answer a name without a domain from the leases, which differ between hosts.
@@ -170,7 +170,7 @@ pub(crate) async fn ensure_names(state: &State, spec: &BridgeSpec, names: &[(Dns
     }
     state.forget(ALL_LOADED)?;
     state.write(ALL_NAMES, &text)?;
-    let running = match process::named(&state.path(PID)) {
+    let running = match process::from_pid_file(&state.path(PID)) {
         Some(daemon) => vec![daemon],
         None => find(state, &spec.name).await?,
     };
@@ -206,12 +206,12 @@ pub(crate) fn leases(state: &State) -> Result<Vec<lease::Lease>, Error> {
     Ok(lease::parse(&state.read(LEASES)?.unwrap_or_default()))
 }
 
-/// Writes the file that dnsmasq reads at its start, also with `--test`.
+/// Writes the file of DHCP tags, which dnsmasq reads when it starts, also with `--test`.
 fn write_tags(state: &State, spec: &BridgeSpec) -> Result<(), Error> {
     if spec.span.is_some() { state.write(TAGS, &search::tags()) } else { Ok(()) }
 }
 
-/// `lines` is the file with the lines of the user.
+/// `lines` names the file with the user's `raw.dnsmasq` lines.
 fn files(state: &State, lines: Option<&str>) -> Files {
     let pid = state.path(PID);
     let leases = state.path(LEASES);
@@ -239,7 +239,7 @@ fn signal(bridge: &IfName, pid: i32, signal: Signal, step: &'static str) -> Resu
     }
 }
 
-/// Guests' packets are best parsed without privileges, but dnsmasq must be able to read its files.
+/// Chooses the user that dnsmasq runs as: an unprivileged one, unless only root can reach the files.
 fn user(hosts: &Path) -> String {
     block_in_place(|| {
         let reachable = hosts.ancestors().skip(1).all(|dir| {

@@ -12,7 +12,6 @@ pub enum Error {
     /// The specification is invalid.
     #[error("bridge {bridge}: {mistake}")]
     Invalid {
-        /// The bridge.
         bridge: IfName,
         /// What is wrong.
         mistake: String,
@@ -20,29 +19,20 @@ pub enum Error {
     /// The bridge works, but not as the specification says.
     #[error("bridge {bridge}: {mistake}")]
     Partial {
-        /// The bridge.
         bridge: IfName,
         /// What is not applied, and why.
         mistake: String,
     },
     /// Another interface on the host has that name.
     #[error("interface {name} exists and is not ours; it was not changed")]
-    Foreign {
-        /// The interface.
-        name: IfName,
-    },
+    Foreign { name: IfName },
     /// The interface does not exist.
     #[error("interface {name} does not exist")]
-    NotFound {
-        /// The interface.
-        name: IfName,
-    },
+    NotFound { name: IfName },
     /// A program is not installed.
     #[error("bridge {bridge}: program {program} is missing; install the package {package}")]
     MissingProgram {
-        /// The bridge.
         bridge: IfName,
-        /// The program.
         program: String,
         /// The Debian package that contains it.
         package: &'static str,
@@ -50,7 +40,6 @@ pub enum Error {
     /// A program failed.
     #[error("bridge {bridge}: cannot {step}")]
     Command {
-        /// The bridge.
         bridge: IfName,
         /// What it was run for.
         step: &'static str,
@@ -68,10 +57,7 @@ pub enum Error {
         "cannot load or remove the firewall tables basalt__guard; check that `nft --interactive` works, that the kernel \
          is Linux 5.12 or later, and that no other program has created tables of that name"
     )]
-    Guard {
-        /// The system's reason.
-        source: io::Error,
-    },
+    Guard { source: io::Error },
     /// The kernel refused a change or a listing.
     #[error("interface {name}: cannot {step}")]
     Netlink {
@@ -79,19 +65,16 @@ pub enum Error {
         name: String,
         /// The attempted operation.
         step: &'static str,
-        /// The kernel's reason.
         source: io::Error,
     },
     /// A sysctl could not be set.
     #[error("bridge {bridge}: cannot set {key}={value}; where /proc/sys is read-only, set it on the host")]
     Sysctl {
-        /// The bridge.
         bridge: IfName,
         /// The key, as `sysctl` names it.
         key: String,
         /// The required value.
         value: &'static str,
-        /// The system's reason.
         source: io::Error,
     },
     /// A state file could not be read or written.
@@ -101,27 +84,22 @@ pub enum Error {
         step: &'static str,
         /// The file or directory.
         path: PathBuf,
-        /// The system's reason.
         source: io::Error,
     },
     /// dnsmasq could not be found, signalled or stopped.
     #[error("bridge {bridge}: cannot {step}")]
     Daemon {
-        /// The bridge.
         bridge: IfName,
         /// The attempted operation.
         step: &'static str,
-        /// The system's reason.
         source: io::Error,
     },
     /// The network namespace of a process could not be inspected.
     #[error("cannot {step} of process {pid}")]
     Namespace {
-        /// The process.
         pid: u32,
         /// The attempted operation.
         step: &'static str,
-        /// The system's reason.
         source: io::Error,
     },
 }

@@ -6,7 +6,7 @@ use basalt_model::network::span::PORT;
 use basalt_runtime::CommandRunner;
 
 use crate::state::State;
-use crate::table::{Table, hooked};
+use crate::table::{Table, base_chain};
 use crate::{BridgeSpec, Error, IfName, NatOrder, forward};
 
 pub(crate) async fn ensure(runner: &dyn CommandRunner, state: &State, spec: &BridgeSpec) -> Result<(), Error> {
@@ -22,31 +22,33 @@ fn table<'a>(state: &'a State, bridge: &'a IfName) -> Table<'a> {
     Table { family: "inet", name: format!("basalt_{bridge}"), state, of: bridge }
 }
 
-/// All chains; none if the bridge needs none.
+/// Returns the chains of the bridge's table, which may be none.
 fn chains(spec: &BridgeSpec) -> Vec<String> {
     let forwards = forward::rules(spec);
     let nat = |order| nat(spec).into_iter().filter(|(own, _)| *own == order).map(|(_, rule)| rule).collect::<Vec<_>>();
     let usual = [forward::hairpin(spec), nat(NatOrder::Loaded)].concat();
     let chains = [
-        hooked("inward", "nat hook prerouting priority dstnat", &forwards),
-        hooked("inward_own", "nat hook output priority -100", &forwards),
-        hooked("nat_first", "nat hook postrouting priority srcnat - 5", &nat(NatOrder::Before)),
-        hooked("nat", "nat hook postrouting priority srcnat", &usual),
-        hooked("nat_last", "nat hook postrouting priority srcnat + 5", &nat(NatOrder::After)),
-        hooked("input", "filter hook input priority filter", &input(spec)),
-        hooked("forward", "filter hook forward priority filter", &routed(spec)),
+        base_chain("inward", "nat hook prerouting priority dstnat", &forwards),
+        base_chain("inward_own", "nat hook output priority -100", &forwards),
+        base_chain("nat_first", "nat hook postrouting priority srcnat - 5", &nat(NatOrder::Before)),
+        base_chain("nat", "nat hook postrouting priority srcnat", &usual),
+        base_chain("nat_last", "nat hook postrouting priority srcnat + 5", &nat(NatOrder::After)),
+        base_chain("input", "filter hook input priority filter", &input(spec)),
+        base_chain("forward", "filter hook forward priority filter", &routed(spec)),
     ];
     chains.into_iter().flatten().collect()
 }
 
 fn nat(spec: &BridgeSpec) -> Vec<(NatOrder, String)> {
     let bridge = &spec.name;
-    let ipv4 = spec.ipv4.filter(|_| spec.ipv4_nat).map(|net| {
+    let translated4 = if spec.ipv4_nat { spec.ipv4 } else { None };
+    let ipv4 = translated4.map(|net| {
         let net = net.trunc();
         let source = source(spec.ipv4_nat_address);
         (spec.ipv4_nat_order, format!("ip saddr {net} ip daddr != {net} oifname != \"{bridge}\" {source}"))
     });
-    let ipv6 = spec.ipv6.filter(|_| spec.ipv6_nat).map(|net| {
+    let translated6 = if spec.ipv6_nat { spec.ipv6 } else { None };
+    let ipv6 = translated6.map(|net| {
         let net = net.trunc();
         let source = source(spec.ipv6_nat_address);
         (spec.ipv6_nat_order, format!("ip6 saddr {net} ip6 daddr != {net} oifname != \"{bridge}\" {source}"))

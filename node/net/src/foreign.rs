@@ -1,5 +1,5 @@
-//! Finds what firewalls of other programs keep from the guests on a bridge. In nftables, every base chain at a hook
-//! must accept a packet, so the `accept` rules in our tables do not save it from a drop in another.
+//! Detects other programs' firewalls that block the guests on a bridge. In nftables, every base chain at a hook must
+//! accept a packet, so the `accept` rules in our tables do not override a drop in another table.
 //!
 //! ```text
 //!  nft list chains --> tables that filter --nft, iptables-save--> Ruleset <-- packets that guests need
@@ -26,8 +26,7 @@ use crate::{BridgeSpec, IfName};
 use packet::Packet;
 use ruleset::Ruleset;
 
-/// Programs that list rules of the kernel's old interface, which nft does not show, and the files with the names of
-/// their tables.
+/// The legacy iptables programs, whose rules nft does not show, each with the file that lists its tables.
 const LEGACY: [(&str, &str); 2] =
     [("iptables-legacy", "/proc/net/ip_tables_names"), ("ip6tables-legacy", "/proc/net/ip6_tables_names")];
 
@@ -48,9 +47,8 @@ pub(crate) struct Underlay {
     pub(crate) peers: Vec<IpAddr>,
 }
 
-/// Returns the bridges whose guests are kept from their network by other tables than ours, each with the reason and the
-/// remedy.
-pub(crate) async fn look(
+/// Returns the bridges whose guests are blocked by other programs' tables, each with the reason and the remedy.
+pub(crate) async fn find_blocked_bridges(
     runner: &dyn CommandRunner,
     bridges: Vec<BridgeSpec>,
     underlay: Option<Underlay>,
@@ -58,43 +56,43 @@ pub(crate) async fn look(
     let listings = listings(runner).await?;
     let read = |file: &str| fs::read_to_string(file).unwrap_or_default();
     let routes = [read("/proc/net/route"), read("/proc/net/ipv6_route")];
-    let judge = move || -> io::Result<BTreeMap<IfName, String>> {
+    let evaluate = move || -> io::Result<BTreeMap<IfName, String>> {
         let mut ruleset = Ruleset::default();
         for listing in &listings {
             ruleset.add(&listing.parse()?);
         }
         let [ipv4, ipv6] = &routes;
-        // The fields of a route to everywhere: its destination, and the mask or length of that, are zeros.
+        // In a default route, the fields for the destination and for its mask or prefix length are all zeros.
         let uplinks = [default_interface(ipv4, 0, [1, 7]), default_interface(ipv6, 9, [0, 1])];
         let tunnel = underlay.and_then(|underlay| blocked_tunnel(&ruleset, &underlay));
         let why = |bridge: &BridgeSpec| {
-            let tunnel = tunnel.clone().filter(|_| bridge.span.is_some());
+            let tunnel = if bridge.span.is_some() { tunnel.clone() } else { None };
             let found: Vec<String> = obstacles(&ruleset, bridge, uplinks).into_iter().chain(tunnel).collect();
             (!found.is_empty()).then(|| (bridge.name.clone(), found.join("; ")))
         };
         Ok(bridges.iter().filter_map(why).collect())
     };
-    let judged = spawn_blocking("firewall rules", judge).await;
-    judged.map_err(|panicked| unreadable(io::Error::other(panicked)))?.map_err(unreadable)
+    let evaluated = spawn_blocking("firewall rules", evaluate).await;
+    evaluated.map_err(|panicked| unreadable(io::Error::other(panicked)))?.map_err(unreadable)
 }
 
-/// Lists the tables of others that filter packets for this host or routed ones.
+/// Lists the tables of other programs that filter input or forwarded packets.
 async fn listings(runner: &dyn CommandRunner) -> Result<Vec<Listing>, ExecError> {
     let nft = |args: &[&str]| runner.run(Invocation::new("nft").args(["-j", "-t", "list"]).args(args.iter().copied()));
-    // Quick even if there are many rules. Most hosts have no such tables.
+    // Listing only chains is fast even if there are many rules. Most hosts have no such tables.
     let chains: Value = serde_json::from_slice(&nft(&["chains"]).await?.stdout).map_err(|e| unreadable(e.into()))?;
     let mut listings = Vec::new();
-    for ((family, table), usual) in ruleset::filtering(&chains) {
+    for ((family, table), has_iptables_names) in ruleset::filtering_tables(&chains) {
         let program = match family {
-            "ip" if usual => Some("iptables-nft-save"),
-            "ip6" if usual => Some("ip6tables-nft-save"),
+            "ip" if has_iptables_names => Some("iptables-nft-save"),
+            "ip6" if has_iptables_names => Some("ip6tables-nft-save"),
             _ => None,
         };
         let saved = match program {
             Some(program) => runner.run(Invocation::new(program).args(["-t", table])).await.ok(),
             None => None,
         };
-        // It leaves out tables that also have rules of nft.
+        // iptables-save leaves out tables that also have native nft rules.
         let whole = |text: &String| text.lines().any(|line| line.strip_prefix('*') == Some(table));
         listings.push(match saved.map(|saved| saved.text()).filter(whole) {
             Some(text) => Listing::Saved { family: family.to_owned(), text },
@@ -134,11 +132,11 @@ fn default_interface(routes: &str, name: usize, zeros: [usize; 2]) -> Option<&st
     default.filter_map(|route| route.get(name).copied()).find(|name| *name != "lo")
 }
 
-/// Returns what keeps the guests of a bridge from their network; `None` if nothing does.
+/// Describes the tables that block the guests of a bridge, with a remedy for each; `None` if no table does.
 fn obstacles(ruleset: &Ruleset, bridge: &BridgeSpec, uplinks: Uplinks<'_>) -> Option<String> {
     let mut found: BTreeMap<&str, BTreeSet<&str>> = BTreeMap::new();
-    for (what, packet) in needed(bridge, uplinks) {
-        for table in ruleset.dropping(&packet) {
+    for (what, packet) in required_packets(bridge, uplinks) {
+        for table in ruleset.dropping_tables(&packet) {
             found.entry(table).or_default().insert(what);
         }
     }
@@ -163,7 +161,7 @@ fn blocked_tunnel(ruleset: &Ruleset, underlay: &Underlay) -> Option<String> {
             port: PORT,
             reply: false,
         };
-        let table = ruleset.dropping(&packet).next()?;
+        let table = ruleset.dropping_tables(&packet).next()?;
         Some(format!(
             "the firewall table {table:?} drops VXLAN packets from {peer}: open UDP port {PORT} to all members"
         ))
@@ -172,15 +170,15 @@ fn blocked_tunnel(ruleset: &Ruleset, underlay: &Underlay) -> Option<String> {
 
 /// Returns the packets that guests of a bridge need, with their names for users. What the bridge itself does not allow
 /// is left out.
-fn needed<'a>(bridge: &'a BridgeSpec, uplinks: Uplinks<'a>) -> Vec<(&'static str, Packet<'a>)> {
+fn required_packets<'a>(bridge: &'a BridgeSpec, uplinks: Uplinks<'a>) -> Vec<(&'static str, Packet<'a>)> {
     let name = bridge.name.as_str();
-    let ipv4 = bridge.ipv4.filter(|_| bridge.ipv4_firewall).map(IpNet::V4);
-    let ipv6 = bridge.ipv6.filter(|_| bridge.ipv6_firewall).map(IpNet::V6);
+    let ipv4 = if bridge.ipv4_firewall { bridge.ipv4.map(IpNet::V4) } else { None };
+    let ipv6 = if bridge.ipv6_firewall { bridge.ipv6.map(IpNet::V6) } else { None };
     let [uplink4, uplink6] = uplinks;
     let mut packets = Vec::new();
     for (net, dhcp, uplink) in [
-        (ipv4, bridge.ipv4_dhcp, uplink4.filter(|_| bridge.ipv4_routing)),
-        (ipv6, bridge.ipv6_dhcp, uplink6.filter(|_| bridge.ipv6_routing)),
+        (ipv4, bridge.ipv4_dhcp, if bridge.ipv4_routing { uplink4 } else { None }),
+        (ipv6, bridge.ipv6_dhcp, if bridge.ipv6_routing { uplink6 } else { None }),
     ] {
         let Some(net) = net else { continue };
         let guests = Some(net.trunc());
@@ -196,7 +194,7 @@ fn needed<'a>(bridge: &'a BridgeSpec, uplinks: Uplinks<'a>) -> Vec<(&'static str
         };
         packets.push(("DNS requests", packet));
         if dhcp {
-            // A client without an address asks everyone.
+            // A client without an address sends a broadcast.
             let only = |ip: Ipv4Addr| Some(IpNet::from(IpAddr::V4(ip)));
             let (source, destination, port) = if packet.ipv4 {
                 (only(Ipv4Addr::UNSPECIFIED), only(Ipv4Addr::BROADCAST), 67)
@@ -215,7 +213,8 @@ fn needed<'a>(bridge: &'a BridgeSpec, uplinks: Uplinks<'a>) -> Vec<(&'static str
     packets
 }
 
-/// Says how to let the packets of a bridge pass a table, and those of its forwards between members.
+/// Returns advice on how to make `table` accept the packets of a bridge, and those that the relay carries for its
+/// forwards.
 fn remedy(ruleset: &Ruleset, table: &str, bridge: &BridgeSpec) -> String {
     let name = bridge.name.as_str();
     let mut interfaces = vec![name];

@@ -8,7 +8,7 @@ use std::net::IpAddr;
 
 use crate::{BridgeSpec, Forward};
 
-/// The link of [`crate::Relay`]. No network has the number 0.
+/// The interface of [`crate::Relay`]. The tunnels of networks are named `bsxN`, and no network has the number 0.
 pub(crate) const RELAY_INTERFACE: &str = "bsx0";
 
 /// Destination NAT rules, for incoming packets and for those of the host itself.
@@ -26,7 +26,7 @@ pub(crate) fn rule(forward: &Forward) -> String {
     rule_if(forward, "fib daddr type local ")
 }
 
-/// `condition` is empty or ends in a space.
+/// Returns the DNAT rule of a forward with an additional `condition`, which is empty or ends in a space.
 pub(crate) fn rule_if(forward: &Forward, condition: &str) -> String {
     let family = if forward.listen.is_ipv4() { "ip" } else { "ip6" };
     let ports = match forward.ports {
@@ -48,8 +48,8 @@ pub(crate) fn hairpin(spec: &BridgeSpec) -> Vec<String> {
     let rule = |family: &str, net: String| {
         format!("ct status dnat {family} saddr {net} {family} daddr {net} oifname \"{}\" masquerade", spec.name)
     };
-    let ipv4 = spec.ipv4.filter(|_| any(true)).map(|net| rule("ip", net.trunc().to_string()));
-    let ipv6 = spec.ipv6.filter(|_| any(false)).map(|net| rule("ip6", net.trunc().to_string()));
+    let ipv4 = if any(true) { spec.ipv4.map(|net| rule("ip", net.trunc().to_string())) } else { None };
+    let ipv6 = if any(false) { spec.ipv6.map(|net| rule("ip6", net.trunc().to_string())) } else { None };
     ipv4.into_iter().chain(ipv6).collect()
 }
 

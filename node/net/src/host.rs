@@ -51,7 +51,7 @@ pub struct Host {
     changes: Mutex<()>,
     acl_changes: Mutex<()>,
     port_changes: Mutex<()>,
-    spans: span::Memory,
+    spans: span::TunnelState,
 }
 
 impl Host {
@@ -68,7 +68,7 @@ impl Host {
             changes: Mutex::new(()),
             acl_changes: Mutex::new(()),
             port_changes: Mutex::new(()),
-            spans: span::Memory::default(),
+            spans: span::TunnelState::default(),
         }
     }
 
@@ -76,10 +76,11 @@ impl Host {
     /// bridge can be used.
     pub async fn ensure_bridge(&self, spec: &BridgeSpec) -> Result<(), Error> {
         spec.validate()?;
-        let _one = self.changes.lock().await;
+        let _lock = self.changes.lock().await;
         let state = State::new(&self.state_dir, &spec.name);
         if spec.span.is_none() {
-            // First: the gateway's hardware address, by which its frames are kept from the tunnel, is about to change.
+            // This comes first: the rules that keep the gateway's frames out of the tunnel match its hardware address,
+            // which is about to change.
             self.release_span(&state, &spec.name).await?;
         }
         let link = self.ensure_link(&state, spec).await?;
@@ -87,7 +88,7 @@ impl Host {
         sysctl::apply(spec)?;
         ensure_addresses(&link, spec).await?;
         firewall::ensure(&*self.runner, &state, spec).await?;
-        let lines = dnsmasq::take_lines(&*self.runner, &state, spec).await;
+        let lines = dnsmasq::store_user_lines(&*self.runner, &state, spec).await;
         dnsmasq::ensure(&*self.runner, &state, spec, link.index).await?;
         let ports = external::ensure(&state, &link, spec).await;
         let tunnels = tunnels::ensure(&state, &link, spec).await;
@@ -103,7 +104,7 @@ impl Host {
     /// specification must be the same as in the last [`Host::ensure_bridge`].
     pub async fn ensure_leases(&self, spec: &BridgeSpec) -> Result<(), Error> {
         spec.validate()?;
-        let _one = self.changes.lock().await;
+        let _lock = self.changes.lock().await;
         let state = State::new(&self.state_dir, &spec.name);
         let Some(link) = find(&spec.name).await? else {
             return Err(Error::NotFound { name: spec.name.clone() });
@@ -116,20 +117,20 @@ impl Host {
 
     /// Has dnsmasq check the user's lines in a specification, and changes nothing. Returns its reason if it rejects them.
     pub async fn check_dnsmasq(&self, spec: &BridgeSpec) -> Result<Option<String>, Error> {
-        let _one = self.changes.lock().await;
+        let _lock = self.changes.lock().await;
         dnsmasq::rejection(&*self.runner, &State::of_checks(&self.state_dir), spec).await
     }
 
-    /// Has the DNS server of a bridge that spans hosts resolve these names, which are below its domain.
+    /// Makes the DNS server of a bridge that spans hosts resolve these names, which are below its domain.
     pub async fn ensure_names(&self, spec: &BridgeSpec, names: &[(DnsName, IpAddr)]) -> Result<(), Error> {
-        let _one = self.changes.lock().await;
+        let _lock = self.changes.lock().await;
         dnsmasq::ensure_names(&State::new(&self.state_dir, &spec.name), spec, names).await
     }
 
     /// Removes the bridge and everything that belongs to it; succeeds if it does not exist. Its ports are detached, not
     /// removed.
     pub async fn remove_bridge(&self, name: &IfName) -> Result<(), Error> {
-        let _one = self.changes.lock().await;
+        let _lock = self.changes.lock().await;
         let state = State::new(&self.state_dir, name);
         let link = find(name).await?;
         if let Some(link) = &link
@@ -161,7 +162,7 @@ impl Host {
 
     /// Attaches an existing interface (a tap, or the host's end of a veth pair) to a bridge, and brings it up.
     pub async fn ensure_port(&self, bridge: &IfName, port: &IfName, mtu: Option<u32>) -> Result<(), Error> {
-        let _one = self.changes.lock().await;
+        let _lock = self.changes.lock().await;
         let missing = |name: &IfName| Error::NotFound { name: name.clone() };
         let master = find(bridge).await?.ok_or_else(|| missing(bridge))?;
         let link = find(port).await?.ok_or_else(|| missing(port))?;
@@ -180,17 +181,17 @@ impl Host {
     /// Applies these rules to guest interfaces on bridges, and removes all others. Rules match the name of the
     /// interface on the host, so they also hold for an interface that does not exist yet or is recreated.
     pub async fn ensure_ports(&self, ports: &[PortRules]) -> Result<(), Error> {
-        let _one = self.port_changes.lock().await;
+        let _lock = self.port_changes.lock().await;
         ports::ensure(&*self.runner, &State::of_ports(&self.state_dir), ports).await
     }
 
     /// Applies these translations, and removes all others.
     pub async fn ensure_translations(&self, all: &[Translation]) -> Result<(), Error> {
-        let _one = self.changes.lock().await;
+        let _lock = self.changes.lock().await;
         proxy_nat::ensure(&*self.runner, &State::of_proxies(&self.state_dir), all).await
     }
 
-    /// Returns a test of whether a translation is among those that were applied last, perhaps by an earlier process.
+    /// Returns a predicate that tests whether a translation was in the last applied set, even by an earlier process.
     pub fn last_translations(&self) -> Result<impl Fn(&Translation) -> bool + use<>, Error> {
         proxy_nat::last(&State::of_proxies(&self.state_dir))
     }
@@ -198,7 +199,7 @@ impl Host {
     /// Creates a veth pair with both ends on this host, and brings both up. [`Host::remove_port`] of one end removes
     /// it.
     pub async fn ensure_pair(&self, one: &IfName, other: &IfName) -> Result<(), Error> {
-        let _one = self.changes.lock().await;
+        let _lock = self.changes.lock().await;
         if find(one).await?.is_none() {
             info!(%one, %other, "creating a veth pair");
             netlink::create_pair(one, other).await.map_err(failed(one, "create it"))?;
@@ -215,14 +216,14 @@ impl Host {
 
     /// Brings an existing interface up, ours or not.
     pub async fn ensure_up(&self, name: &IfName) -> Result<(), Error> {
-        let _one = self.changes.lock().await;
+        let _lock = self.changes.lock().await;
         let link = find(name).await?.ok_or_else(|| Error::NotFound { name: name.clone() })?;
         bring_up(name, &link).await
     }
 
     /// Deletes a leaked veth or tap; succeeds if it does not exist. Interfaces of other kinds are refused.
     pub async fn remove_port(&self, port: &IfName) -> Result<(), Error> {
-        let _one = self.changes.lock().await;
+        let _lock = self.changes.lock().await;
         let Some(link) = find(port).await? else { return Ok(()) };
         if !["veth", "tun", "netkit"].iter().any(|kind| link.is_kind(kind)) {
             return Err(Error::Foreign { name: port.clone() });
@@ -254,10 +255,10 @@ impl Host {
         dnsmasq::leases(&State::new(&self.state_dir, bridge))
     }
 
-    /// The bridges whose guests are kept from their network by firewalls of other programs, or from guests on other
+    /// Returns the bridges whose guests are blocked by other programs' firewalls, or cannot reach guests on other
     /// hosts, each with the reason and the remedy.
     pub async fn blocked(&self, bridges: Vec<BridgeSpec>) -> Result<BTreeMap<IfName, String>, ExecError> {
-        let mut found = foreign::look(&*self.runner, bridges, self.spans.underlay()).await?;
+        let mut found = foreign::find_blocked_bridges(&*self.runner, bridges, self.spans.underlay()).await?;
         for (bridge, problem) in self.spans.problems() {
             found.entry(bridge).and_modify(|other| *other = format!("{other}; {problem}")).or_insert(problem);
         }
@@ -312,7 +313,7 @@ async fn bring_up(name: &IfName, link: &Link) -> Result<(), Error> {
     }
 }
 
-/// Leaves link-local addresses alone: they are the kernel's.
+/// Makes the addresses of the bridge match the specification. Link-local addresses are left to the kernel.
 async fn ensure_addresses(link: &Link, spec: &BridgeSpec) -> Result<(), Error> {
     let mut wanted: Vec<IpNet> = spec.ipv4.map(IpNet::V4).into_iter().chain(spec.ipv6.map(IpNet::V6)).collect();
     for address in link.addresses.iter().filter(|address| address.scope != Scope::Link) {

@@ -27,7 +27,7 @@ pub(crate) use routes::{add_route, default_link, remove_route, routes};
 pub(crate) use vlans::{bring_down, filters_vlans, set_vlans};
 
 /// The kernel answers at once, unless something is badly wrong.
-const DEADLINE: Duration = Duration::from_secs(10);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The scope of an address.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -53,11 +53,9 @@ impl fmt::Display for Scope {
 /// One address of a link.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Address {
-    /// The address.
     pub ip: IpAddr,
     /// The subnet's prefix length.
     pub prefix: u8,
-    /// The scope.
     pub scope: Scope,
 }
 
@@ -98,11 +96,8 @@ pub struct Link {
     pub master: Option<u32>,
     /// The index of a veth's other end, in the namespace where that is.
     pub peer: Option<u32>,
-    /// The alias.
     pub alias: Option<String>,
-    /// The addresses.
     pub addresses: Vec<Address>,
-    /// The traffic counters.
     pub counters: Counters,
 }
 
@@ -138,7 +133,7 @@ pub(crate) async fn links() -> io::Result<Vec<Link>> {
 
 /// One link, if it exists.
 pub(crate) async fn link(name: &IfName) -> io::Result<Option<Link>> {
-    let found = with(async |handle| {
+    let found = with_socket(async |handle| {
         let get = handle.link().dump().match_name(name.as_str());
         std::pin::pin!(get.execute()).try_next().await
     });
@@ -154,7 +149,7 @@ pub(crate) async fn link(name: &IfName) -> io::Result<Option<Link>> {
 }
 
 pub(crate) async fn create_bridge(name: &IfName, mac: HwAddr) -> io::Result<()> {
-    with(async |handle| {
+    with_socket(async |handle| {
         // Without an explicit address the bridge would use the lowest one of its ports.
         let message = LinkBridge::new(name.as_str()).address(mac.0.to_vec()).up().build();
         handle.link().add(message).execute().await
@@ -165,13 +160,13 @@ pub(crate) async fn create_bridge(name: &IfName, mac: HwAddr) -> io::Result<()> 
 /// Has a bridge pass the packets between its ports through the rules for routed ones.
 pub(crate) async fn filter_bridged(name: &IfName) -> io::Result<()> {
     let message = LinkBridge::new(name.as_str()).nf_call_iptables(true).nf_call_ip6tables(true).build();
-    with(async |handle| handle.link().change(message).execute().await).await
+    with_socket(async |handle| handle.link().change(message).execute().await).await
 }
 
 /// Sets whether a bridge may send a frame back out of this port. Succeeds if the link does not exist.
 pub(crate) async fn set_hairpin(port: u32, is_on: bool) -> io::Result<()> {
     let message = LinkBridgePort::new(port).hairpin(is_on).build();
-    match with(async |handle| handle.link().set_port(message).execute().await).await {
+    match with_socket(async |handle| handle.link().set_port(message).execute().await).await {
         Err(error) if is_no_device(&error) => Ok(()),
         other => other,
     }
@@ -179,7 +174,7 @@ pub(crate) async fn set_hairpin(port: u32, is_on: bool) -> io::Result<()> {
 
 /// Forgets the hardware address of a neighbour; succeeds if none is known.
 pub(crate) async fn forget_neighbour(index: u32, address: IpAddr) -> io::Result<()> {
-    match with(async |handle| handle.neighbour().del_neigh(index, address).execute().await).await {
+    match with_socket(async |handle| handle.neighbour().del_neigh(index, address).execute().await).await {
         Err(error) if error.raw_os_error() == Some(nix::libc::ENOENT) => Ok(()),
         other => other,
     }
@@ -187,16 +182,16 @@ pub(crate) async fn forget_neighbour(index: u32, address: IpAddr) -> io::Result<
 
 pub(crate) async fn create_pair(one: &IfName, other: &IfName) -> io::Result<()> {
     let message = LinkVeth::new(one.as_str(), other.as_str()).build();
-    with(async |handle| handle.link().add(message).execute().await).await
+    with_socket(async |handle| handle.link().add(message).execute().await).await
 }
 
 pub(crate) async fn create_vlan(name: &IfName, parent: u32, vlan: u16) -> io::Result<()> {
     let message = LinkVlan::new(name.as_str(), parent, vlan).build();
-    with(async |handle| handle.link().add(message).execute().await).await
+    with_socket(async |handle| handle.link().add(message).execute().await).await
 }
 
 pub(crate) async fn change(index: u32, change: Change) -> io::Result<()> {
-    with(async |handle| {
+    with_socket(async |handle| {
         let mut message = LinkUnspec::new_with_ifindex(index);
         if let Some(mac) = change.mac {
             message = message.address(mac.0.to_vec());
@@ -220,7 +215,7 @@ pub(crate) async fn change(index: u32, change: Change) -> io::Result<()> {
 
 /// Deletes a link; succeeds if it does not exist.
 pub(crate) async fn delete(index: u32) -> io::Result<()> {
-    match with(async |handle| handle.link().del_ifindex(index).execute().await).await {
+    match with_socket(async |handle| handle.link().del_ifindex(index).execute().await).await {
         Err(error) if is_no_device(&error) => Ok(()),
         other => other,
     }
@@ -233,7 +228,7 @@ pub(crate) async fn add_address(index: u32, net: IpNet) -> io::Result<()> {
         // We assign each address only once, so duplicate address detection would only cause a delay.
         message = message.flags(AddressFlags::NoDad);
     }
-    let added = with(async |handle| handle.address().add(message.build()).execute().await);
+    let added = with_socket(async |handle| handle.address().add(message.build()).execute().await);
     match added.await {
         Err(error) if error.raw_os_error() == Some(nix::libc::EEXIST) => Ok(()),
         other => other,
@@ -242,7 +237,7 @@ pub(crate) async fn add_address(index: u32, net: IpNet) -> io::Result<()> {
 
 /// Removes an address; succeeds if the link does not have it.
 pub(crate) async fn remove_address(index: u32, address: Address) -> io::Result<()> {
-    match with(async |handle| handle.address().del_ip(index, address.ip, address.prefix).execute().await).await {
+    match with_socket(async |handle| handle.address().del_ip(index, address.ip, address.prefix).execute().await).await {
         Err(error) if error.raw_os_error() == Some(nix::libc::EADDRNOTAVAIL) => Ok(()),
         other => other,
     }
@@ -254,9 +249,9 @@ async fn dump<T, S>(request: impl Fn(Handle) -> S) -> io::Result<Vec<T>>
 where
     S: Stream<Item = Result<T, rtnetlink::Error>>,
 {
-    let deadline = Instant::now() + DEADLINE;
+    let deadline = Instant::now() + REQUEST_TIMEOUT;
     loop {
-        match with(|handle| request(handle).try_collect()).await {
+        match with_socket(|handle| request(handle).try_collect()).await {
             Err(error) if error.kind() == io::ErrorKind::Interrupted && Instant::now() < deadline => {}
             result => return result,
         }
@@ -264,7 +259,7 @@ where
 }
 
 /// Opens a socket in the current namespace and drives it while `request` uses it.
-async fn with<T, F>(request: impl FnOnce(Handle) -> F) -> io::Result<T>
+async fn with_socket<T, F>(request: impl FnOnce(Handle) -> F) -> io::Result<T>
 where
     F: Future<Output = Result<T, rtnetlink::Error>>,
 {
@@ -280,7 +275,7 @@ where
         }
     };
     let late = || io::Error::new(io::ErrorKind::TimedOut, "the kernel did not respond");
-    timeout(DEADLINE, asked).await.unwrap_or_else(|_| Err(late()))
+    timeout(REQUEST_TIMEOUT, asked).await.unwrap_or_else(|_| Err(late()))
 }
 
 fn to_io(error: rtnetlink::Error) -> io::Error {

@@ -19,14 +19,14 @@ pub async fn netns_addresses(pid: u32) -> Result<Vec<Link>, Error> {
         .name("netns".to_owned())
         .spawn(move || {
             // The caller may be gone.
-            let _ = answer.send(look(pid));
+            let _ = answer.send(list_links_in_namespace(pid));
         })
         .map_err(|source| failed("start a thread to list the interfaces", source))?;
     let lost = |_| failed("list the interfaces", io::Error::other("the thread panicked"));
     reply.await.map_err(lost)?.map_err(|(step, source)| failed(step, source))
 }
 
-fn look(pid: u32) -> Result<Vec<Link>, (&'static str, io::Error)> {
+fn list_links_in_namespace(pid: u32) -> Result<Vec<Link>, (&'static str, io::Error)> {
     let namespace = File::open(format!("/proc/{pid}/ns/net")).map_err(|error| ("open the network namespace", error))?;
     setns(namespace, CloneFlags::CLONE_NEWNET).map_err(|errno| ("enter the network namespace", errno.into()))?;
     let list = || {

@@ -6,17 +6,17 @@ use std::io;
 use nix::libc;
 use rtnetlink::sys::{AsyncSocket, AsyncSocketExt, SocketAddr, TokioSocket};
 
-use crate::table_changes::HEAD;
+use crate::table_changes::NETLINK_HEADER_LENGTH;
 
 /// Position of the scope in a message: `struct ifaddrmsg` follows the head.
-const SCOPE: usize = HEAD + 3;
+const SCOPE_OFFSET: usize = NETLINK_HEADER_LENGTH + 3;
 /// Position of the first attribute, which is the address.
-const ATTRIBUTE: usize = HEAD + 8;
+const ATTRIBUTE_OFFSET: usize = NETLINK_HEADER_LENGTH + 8;
 
 /// A subscription to the addresses of the network namespace of this process.
 pub struct NewAddresses {
     socket: TokioSocket,
-    /// The kernel also reports each renewal of an address, which is no news.
+    /// The addresses seen so far. The kernel also reports each renewal of an address, which must be ignored.
     known: BTreeSet<Vec<u8>>,
 }
 
@@ -28,9 +28,6 @@ impl std::fmt::Debug for NewAddresses {
 
 impl NewAddresses {
     /// Subscribes. Needs a tokio runtime.
-    ///
-    /// # Errors
-    /// The socket cannot be opened.
     pub fn watch() -> io::Result<Self> {
         let socket = TokioSocket::new(libc::NETLINK_ROUTE)?;
         let groups = 1 << (libc::RTNLGRP_IPV4_IFADDR - 1) | 1 << (libc::RTNLGRP_IPV6_IFADDR - 1);
@@ -39,9 +36,6 @@ impl NewAddresses {
     }
 
     /// Waits until this host may have a new global address.
-    ///
-    /// # Errors
-    /// The socket cannot be read.
     pub async fn next(&mut self) -> io::Result<()> {
         loop {
             match self.socket.recv_from_full().await {
@@ -61,11 +55,11 @@ impl NewAddresses {
 /// Returns whether a message adds a global address to the `known` ones. The kernel sends each in its own datagram.
 fn record(known: &mut BTreeSet<Vec<u8>>, message: &[u8]) -> bool {
     let number = |position: usize| Some(u16::from_ne_bytes(*message.get(position..)?.first_chunk()?));
-    if message.get(SCOPE) != Some(&libc::RT_SCOPE_UNIVERSE) {
+    if message.get(SCOPE_OFFSET) != Some(&libc::RT_SCOPE_UNIVERSE) {
         return false;
     }
-    let length = number(ATTRIBUTE).map_or(0, usize::from);
-    let Some(address) = message.get(ATTRIBUTE..ATTRIBUTE + length) else { return false };
+    let length = number(ATTRIBUTE_OFFSET).map_or(0, usize::from);
+    let Some(address) = message.get(ATTRIBUTE_OFFSET..ATTRIBUTE_OFFSET + length) else { return false };
     if number(4) == Some(libc::RTM_NEWADDR) {
         return known.insert(address.to_vec());
     }
@@ -78,7 +72,7 @@ mod tests {
     use super::*;
 
     fn message(kind: u16, scope: u8) -> Vec<u8> {
-        let head = [&[0; 4][..], &kind.to_ne_bytes(), &[0; HEAD - 6]].concat();
+        let head = [&[0; 4][..], &kind.to_ne_bytes(), &[0; NETLINK_HEADER_LENGTH - 6]].concat();
         [&head[..], &[2, 24, 0, scope, 0, 0, 0, 0], &8_u16.to_ne_bytes(), &[1, 0, 192, 0, 2, 1]].concat()
     }
 

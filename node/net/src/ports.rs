@@ -17,7 +17,7 @@ use basalt_runtime::CommandRunner;
 use ipnet::{IpNet, Ipv6Net};
 
 use crate::state::State;
-use crate::table::{Table, chain, hooked};
+use crate::table::{Table, base_chain, chain};
 use crate::{Error, HwAddr, IfName, Unbridged, rates, unbridged};
 
 const NAME: &str = "basalt_ports";
@@ -77,8 +77,8 @@ fn chains(ports: &[PortRules]) -> Vec<String> {
     let mut exits = Vec::new();
     for port in ports {
         let name = &port.name;
-        let from = from(port);
-        let to = to(port);
+        let from = rules_from_guest(port);
+        let to = rules_to_guest(port);
         if let Some(advertised) = advertised(port) {
             chains.push(chain(&format!("nd_{name}"), &advertised));
         }
@@ -101,19 +101,19 @@ fn chains(ports: &[PortRules]) -> Vec<String> {
         all => vec![format!("iifname {{ {all} }} oifname {{ {all} }} drop")],
     };
     // Before br_netfilter, which passes bridged traffic through the host's own rules.
-    chains.extend(hooked("prerouting", "filter hook prerouting priority -300", &map("iifname", &entries)));
-    chains.extend(hooked("forward", "filter hook forward priority -200", &isolation));
-    chains.extend(hooked("postrouting", "filter hook postrouting priority 300", &map("oifname", &exits)));
+    chains.extend(base_chain("prerouting", "filter hook prerouting priority -300", &map("iifname", &entries)));
+    chains.extend(base_chain("forward", "filter hook forward priority -200", &isolation));
+    chains.extend(base_chain("postrouting", "filter hook postrouting priority 300", &map("oifname", &exits)));
     chains
 }
 
-fn from(port: &PortRules) -> Vec<String> {
+fn rules_from_guest(port: &PortRules) -> Vec<String> {
     let mut rules = port.source.as_ref().map(|source| sources(&port.name, source)).unwrap_or_default();
     rules.extend(rates::sent(port.rates));
     rules
 }
 
-fn to(port: &PortRules) -> Vec<String> {
+fn rules_to_guest(port: &PortRules) -> Vec<String> {
     // A VLAN tag would take a packet past the access lists, and guests accept the tag 0 without being set up for it.
     let is_filtered = port.source.as_ref().is_some_and(|source| source.mac.is_some() && source.ipv4.is_some());
     let tagged = is_filtered.then(|| "ether type { 8021q, 8021ad } drop".to_owned());
@@ -163,8 +163,8 @@ fn sources(name: &IfName, source: &Source) -> Vec<String> {
     rules
 }
 
-/// Drops packets from link-local addresses that follow from other hardware addresses, and advertisements for them. The
-/// gateway has such an address. Other link-local addresses pass, as many guests choose a random one.
+/// Drops packets from link-local addresses that are derived from other hardware addresses (EUI-64), and advertisements
+/// for them. The gateway has such an address. Other link-local addresses pass, as many guests choose a random one.
 fn foreign_link_local(mac: HwAddr) -> [String; 2] {
     const LINK: Ipv6Net = Ipv6Net::new_assert(Ipv6Addr::new(0xfe80, 0, 0, 0, 0, 0, 0, 0), 64);
     let own = eui64(LINK, Mac(mac.0)).map_or(0, u128::from);

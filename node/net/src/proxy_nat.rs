@@ -5,7 +5,8 @@
 //!   inward, inward_own   destination NAT, for incoming packets and for those of the host itself
 //!   back                 source NAT for clients next to the guest: its answers must come back through the host
 //! ```
-//! They share one table: they come and go with guests, which may be on no bridge of ours.
+//! All proxies share one table, because they are created and removed with guests, which need not be on a managed
+//! bridge.
 
 use std::collections::BTreeSet;
 
@@ -13,17 +14,17 @@ use basalt_runtime::CommandRunner;
 use ipnet::IpNet;
 
 use crate::state::State;
-use crate::table::{Table, hooked};
+use crate::table::{Table, base_chain};
 use crate::{Error, Forward, IfName, forward};
 
-/// No bridge has this table: names of interfaces do not begin with `_` here.
+/// The second underscore avoids a conflict with a bridge's table, `basalt_NAME`: no interface name begins with `_`.
 const NAME: &str = "basalt__proxies";
 
 /// Sends traffic to ports of this host to a guest.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Translation {
     pub forward: Forward,
-    /// The addresses that reach the guest without this host, its own among them.
+    /// The guest's subnet: the addresses that reach the guest without being routed by this host.
     pub neighbours: IpNet,
 }
 
@@ -33,7 +34,7 @@ pub(crate) async fn ensure(runner: &dyn CommandRunner, state: &State, all: &[Tra
     table(state, &of).ensure(runner, &chains(all)).await
 }
 
-/// Returns a test of whether a translation is among those that were applied last.
+/// Returns a predicate that tests whether a translation was in the last applied set.
 pub(crate) fn last(state: &State) -> Result<impl Fn(&Translation) -> bool + use<>, Error> {
     let text = table(state, &name()).loaded()?.unwrap_or_default();
     Ok(move |one: &Translation| {
@@ -52,17 +53,17 @@ fn table<'a>(state: &'a State, of: &'a IfName) -> Table<'a> {
 
 fn chains(all: &[Translation]) -> Vec<String> {
     let inward: Vec<String> = all.iter().map(|one| forward::rule(&one.forward)).collect();
-    let back: BTreeSet<String> = all.iter().map(back).collect();
+    let back: BTreeSet<String> = all.iter().map(hairpin_rule).collect();
     let back: Vec<String> = back.into_iter().collect();
     let chains = [
-        hooked("inward", "nat hook prerouting priority dstnat", &inward),
-        hooked("inward_own", "nat hook output priority -100", &inward),
-        hooked("back", "nat hook postrouting priority srcnat", &back),
+        base_chain("inward", "nat hook prerouting priority dstnat", &inward),
+        base_chain("inward_own", "nat hook output priority -100", &inward),
+        base_chain("back", "nat hook postrouting priority srcnat", &back),
     ];
     chains.into_iter().flatten().collect()
 }
 
-fn back(one: &Translation) -> String {
+fn hairpin_rule(one: &Translation) -> String {
     let Translation { forward: Forward { target, .. }, neighbours } = one;
     let family = if target.is_ipv4() { "ip" } else { "ip6" };
     format!("ct status dnat {family} saddr {neighbours} {family} daddr {target} masquerade")

@@ -3,23 +3,23 @@
 
 use basalt_model::device::Rates;
 
-/// Two of the largest packets that a guest hands over, in bytes. The kernel adds one second's worth: that much can pass
-/// at once after a pause.
+/// Burst size in bytes: two of the largest packets that a guest can send. The kernel adds one second's worth of
+/// traffic, which can pass at once after a pause.
 const BURST: u64 = 128 << 10;
 
 /// Returns the rules for what the guest sends.
 pub(crate) fn sent(rates: Rates) -> impl Iterator<Item = String> {
     let priority = rates.priority.map(|class| format!("meta priority set {:04x}:{:04x}", class >> 16, class & 0xffff));
-    priority.into_iter().chain(rates.egress.map(above))
+    priority.into_iter().chain(rates.egress.map(drop_above))
 }
 
-/// Returns the rule for what it receives.
+/// Returns the rule for what the guest receives.
 pub(crate) fn received(rates: Rates) -> Option<String> {
-    rates.ingress.map(above)
+    rates.ingress.map(drop_above)
 }
 
 /// Drops traffic above `rate` bits per second.
-fn above(rate: u64) -> String {
+fn drop_above(rate: u64) -> String {
     if rate == 0 {
         return "drop".to_owned();
     }

@@ -25,8 +25,8 @@ pub struct StaticLease {
     pub ipv4: Option<Ipv4Addr>,
     /// The client's IPv6 address; requires `ipv6_dhcp_stateful`.
     pub ipv6: Option<Ipv6Addr>,
-    /// The name that DNS resolves to the client while it holds a lease, below the bridge's domain. One with dots follows
-    /// a new address only when the leases are next ensured.
+    /// The name that DNS resolves to the client while it holds a lease, below the bridge's domain. A name with dots
+    /// resolves to a new address only after the next [`crate::Host::ensure_leases`].
     pub hostname: Option<DnsName>,
     /// The domain below the bridge's that the client searches first, if the bridge spans hosts.
     pub subdomain: Option<DnsName>,
@@ -58,7 +58,7 @@ pub enum NatOrder {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ExternalPort {
     pub name: IfName,
-    /// The interface and the number of the VLAN that it is created for; `None` if it exists without us.
+    /// The parent interface and the VLAN ID from which we create the interface; `None` for an existing interface.
     pub vlan: Option<(IfName, u16)>,
 }
 
@@ -80,7 +80,7 @@ pub struct Span {
     /// `HOST:PORT` of this host, and of the others. The ports are ignored.
     pub own: String,
     pub peers: BTreeSet<String>,
-    /// How the names of all guests' interfaces on this host begin, on whichever network.
+    /// The common prefix of the names of all guest interfaces on this host, on any network.
     pub guest_prefix: &'static str,
     /// Isolated interfaces here, and the hardware addresses of those on all hosts.
     pub isolated: (Vec<IfName>, Vec<HwAddr>),
@@ -89,7 +89,6 @@ pub struct Span {
 /// Configuration of one bridge. Start from [`BridgeSpec::new`] and set what differs.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct BridgeSpec {
-    /// The interface.
     pub name: IfName,
     /// The hardware address; without one, a random one is chosen once and kept.
     pub mac: Option<HwAddr>,
@@ -150,7 +149,7 @@ pub struct BridgeSpec {
     pub dns_servers: Vec<IpAddr>,
     /// Domains in which clients look up short names; if empty, `dns_domain`.
     pub dns_search: Vec<DnsName>,
-    /// Let clients choose their names, as far as static leases do not.
+    /// Let clients choose their own host names, unless a static lease names them.
     pub dns_client_names: bool,
     /// The domain of the guests' names; DNS answers for it without asking upstream.
     pub dns_domain: Option<DnsName>,
@@ -235,7 +234,7 @@ impl BridgeSpec {
     fn check_ipv4(&self) -> Result<(), String> {
         let Some(net) = self.ipv4 else { return Ok(()) };
         values::subnet4(net)?;
-        self.ipv4_dhcp_ranges.iter().try_for_each(|range| values::range4(net, *range))?;
+        self.ipv4_dhcp_ranges.iter().try_for_each(|(first, last)| values::range4(net, *first, *last))?;
         if let Some(gateway) = self.ipv4_dhcp_gateway {
             values::gateway4(net, gateway)?;
         }

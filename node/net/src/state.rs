@@ -28,32 +28,33 @@ impl State {
         Self { dir: root.join(".ports") }
     }
 
-    /// The same for the rules of proxies.
+    /// The directory for the rules of proxies.
     pub(crate) fn of_proxies(root: &Path) -> Self {
         Self { dir: root.join(".proxies") }
     }
 
-    /// The same for the access lists of a bridge. They are loaded before the bridge is known to be ours.
+    /// The directory for the ACLs of a bridge. It is separate, as they are loaded before the bridge is known to be
+    /// ours.
     pub(crate) fn of_acls(root: &Path, bridge: &IfName) -> Self {
         Self { dir: root.join(".acls").join(bridge.as_str()) }
     }
 
-    /// The same for the relay between members.
+    /// The directory for the relay between members.
     pub(crate) fn of_relay(root: &Path) -> Self {
         Self { dir: root.join(".relay") }
     }
 
-    /// The same for the ports in hairpin mode.
+    /// The directory for the ports in hairpin mode.
     pub(crate) fn of_hairpins(root: &Path) -> Self {
         Self { dir: root.join(".hairpins") }
     }
 
-    /// The same for the confinement of restricted projects.
+    /// The directory for the confinement of restricted projects.
     pub(crate) fn of_tenants(root: &Path) -> Self {
         Self { dir: root.join(".tenants") }
     }
 
-    /// The same for the files with which dnsmasq checks lines that are not saved yet.
+    /// The directory for the files with which dnsmasq checks `raw.dnsmasq` lines that are not saved yet.
     pub(crate) fn of_checks(root: &Path) -> Self {
         Self { dir: root.join(".checks") }
     }
@@ -82,7 +83,7 @@ impl State {
         Ok(texts)
     }
 
-    /// Uses the directory on a thread that may block.
+    /// Runs `work` with this directory on a blocking thread.
     pub(crate) async fn in_background<T: Send + 'static>(
         &self,
         work: impl FnOnce(&State) -> Result<T, Error> + Send + 'static,

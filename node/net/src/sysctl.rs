@@ -15,44 +15,44 @@ pub(crate) fn apply(spec: &BridgeSpec) -> Result<(), Error> {
     let bridge = &spec.name;
     let own = |key: &str| format!("ipv6/conf/{bridge}/{key}");
     if spec.ipv6.is_some() {
-        require(bridge, &own("disable_ipv6"), "0")?;
+        set_required(bridge, &own("disable_ipv6"), "0")?;
         // Our address must be usable at once, because dnsmasq binds to it.
-        prefer(bridge, &own("accept_dad"), "0");
-        prefer(bridge, &own("accept_ra"), "0");
-        prefer(bridge, &own("autoconf"), "0");
+        set_optional(bridge, &own("accept_dad"), "0");
+        set_optional(bridge, &own("accept_ra"), "0");
+        set_optional(bridge, &own("autoconf"), "0");
     } else {
-        prefer(bridge, &own("disable_ipv6"), "1");
+        set_optional(bridge, &own("disable_ipv6"), "1");
     }
     // By default, Linux answers ARP for all of its addresses on every interface. On a LAN that the host is on anyway,
     // others would then send its traffic to this bridge, where the rules of the tunnels drop it.
     if spec.ipv4.is_none() || !spec.external.is_empty() {
-        prefer(bridge, &format!("ipv4/conf/{bridge}/arp_ignore"), "1");
+        set_optional(bridge, &format!("ipv4/conf/{bridge}/arp_ignore"), "1");
     }
     if spec.ipv4.is_some() && spec.ipv4_routing {
-        require(bridge, "ipv4/ip_forward", "1")?;
+        set_required(bridge, "ipv4/ip_forward", "1")?;
     }
     if spec.ipv6.is_some() && spec.ipv6_routing {
         keep_router_advertisements(bridge);
-        require(bridge, "ipv6/conf/all/forwarding", "1")?;
+        set_required(bridge, "ipv6/conf/all/forwarding", "1")?;
     }
     Ok(())
 }
 
-/// Has the host answer for IPv6 addresses of others on this interface, where it is asked to.
-pub(crate) fn answer_for_others(interface: &IfName) {
-    prefer(interface, &format!("ipv6/conf/{interface}/proxy_ndp"), "1");
+/// Enables proxy NDP, so that the host answers neighbour solicitations for the proxy entries of this interface.
+pub(crate) fn enable_proxy_ndp(interface: &IfName) {
+    set_optional(interface, &format!("ipv6/conf/{interface}/proxy_ndp"), "1");
 }
 
-/// Keeps the host from sending anything of its own through a port of a bridge.
-pub(crate) fn silence(port: &IfName) {
-    prefer(port, &format!("ipv6/conf/{port}/disable_ipv6"), "1");
+/// Disables IPv6 on a port of a bridge, so that the host sends no packets of its own through it.
+pub(crate) fn disable_ipv6(port: &IfName) {
+    set_optional(port, &format!("ipv6/conf/{port}/disable_ipv6"), "1");
 }
 
 /// Prepares the relay between members. Its packets have the addresses of clients and guests, which are routed
 /// elsewhere.
 pub(crate) fn prepare_relay(relay: &IfName, has_ipv6: bool) {
-    prefer(relay, &format!("ipv4/conf/{relay}/rp_filter"), "2");
-    prefer(relay, &format!("ipv6/conf/{relay}/disable_ipv6"), if has_ipv6 { "0" } else { "1" });
+    set_optional(relay, &format!("ipv4/conf/{relay}/rp_filter"), "2");
+    set_optional(relay, &format!("ipv6/conf/{relay}/disable_ipv6"), if has_ipv6 { "0" } else { "1" });
 }
 
 /// Whether the kernel can pass bridged packets through the rules for routed ones (`br_netfilter`).
@@ -61,16 +61,16 @@ pub(crate) fn can_filter_bridged() -> bool {
 }
 
 /// Undoes the default of `br_netfilter`, with which the host's firewall would start to filter all of its bridges.
-pub(crate) fn spare_other_bridges(bridge: &IfName) {
+pub(crate) fn exempt_other_bridges(bridge: &IfName) {
     for tables in ["iptables", "ip6tables", "arptables"] {
-        prefer(bridge, &format!("bridge/bridge-nf-call-{tables}"), "0");
+        set_optional(bridge, &format!("bridge/bridge-nf-call-{tables}"), "0");
     }
 }
 
 /// Makes the kernel announce a new MAC address of the bridge, so that guests do not lose their gateway meanwhile.
 pub(crate) fn announce_mac(bridge: &IfName) {
-    prefer(bridge, &format!("ipv4/conf/{bridge}/arp_notify"), "1");
-    prefer(bridge, &format!("ipv6/conf/{bridge}/ndisc_notify"), "1");
+    set_optional(bridge, &format!("ipv4/conf/{bridge}/arp_notify"), "1");
+    set_optional(bridge, &format!("ipv6/conf/{bridge}/ndisc_notify"), "1");
 }
 
 /// A forwarding host ignores router advertisements on interfaces whose `accept_ra` is 1, and would lose its own default
@@ -83,16 +83,16 @@ fn keep_router_advertisements(bridge: &IfName) {
     for name in entries.flatten().filter_map(|entry| entry.file_name().into_string().ok()) {
         let key = format!("ipv6/conf/{name}/accept_ra");
         if name != bridge.as_str() && read(&path(&key)).is_ok_and(|value| value == "1") {
-            prefer(bridge, &key, "2");
+            set_optional(bridge, &key, "2");
         }
     }
 }
 
-fn require(bridge: &IfName, key: &str, value: &'static str) -> Result<(), Error> {
+fn set_required(bridge: &IfName, key: &str, value: &'static str) -> Result<(), Error> {
     set(&path(key), value).map_err(|source| Error::Sysctl { bridge: bridge.clone(), key: dotted(key), value, source })
 }
 
-fn prefer(bridge: &IfName, key: &str, value: &'static str) {
+fn set_optional(bridge: &IfName, key: &str, value: &'static str) {
     match set(&path(key), value) {
         Ok(()) => {}
         // A kernel without IPv6 does not have these keys.

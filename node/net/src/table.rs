@@ -11,8 +11,8 @@ use basalt_runtime::{CommandRunner, ExecError, Invocation};
 use crate::{Error, IfName, error::command, state::State};
 
 /// The script that replaces a table. [`crate::Host::restore_tables`] loads every file of this name.
-pub(crate) const TEXT: &str = "firewall.nft";
-const LISTED: &str = "firewall.listed";
+pub(crate) const SCRIPT_FILE: &str = "firewall.nft";
+const LISTING_FILE: &str = "firewall.listed";
 /// A table that each of our transactions creates and deletes, to tell them from those of other programs.
 pub(crate) const MARKER: &str = "basaltd";
 
@@ -30,7 +30,7 @@ impl Table<'_> {
     /// Makes the table contain exactly these chains; removes it if there are none.
     pub(crate) async fn ensure(&self, runner: &dyn CommandRunner, chains: &[String]) -> Result<(), Error> {
         if chains.is_empty() {
-            return match self.state.read(TEXT)? {
+            return match self.state.read(SCRIPT_FILE)? {
                 Some(_) => self.remove(runner).await,
                 None => Ok(()),
             };
@@ -39,7 +39,7 @@ impl Table<'_> {
         // Listing a large table is slow, and pointless if the table is replaced anyway.
         if self.loaded()?.is_none_or(|loaded| loaded == text) {
             let listed = self.list(runner).await?;
-            let recorded = self.state.read(LISTED)?;
+            let recorded = self.state.read(LISTING_FILE)?;
             if listed.is_some() && listed == recorded {
                 return Ok(());
             }
@@ -47,40 +47,40 @@ impl Table<'_> {
                 tracing::info!(table = self.name, "the firewall table was missing; reloading it");
             }
         }
-        self.state.forget(LISTED)?;
-        self.state.write(TEXT, &text)?;
+        self.state.forget(LISTING_FILE)?;
+        self.state.write(SCRIPT_FILE, &text)?;
         self.load(runner, &text, "load firewall rules").await?;
         if let Some(listed) = self.list(runner).await? {
-            self.state.write(LISTED, &listed)?;
+            self.state.write(LISTING_FILE, &listed)?;
         }
         Ok(())
     }
 
     /// The text that was loaded last; `None` if the table was removed since.
     pub(crate) fn loaded(&self) -> Result<Option<String>, Error> {
-        self.state.read(TEXT)
+        self.state.read(SCRIPT_FILE)
     }
 
     /// Removes the table, if it exists.
     pub(crate) async fn remove(&self, runner: &dyn CommandRunner) -> Result<(), Error> {
-        match self.load(runner, &self.absent(), "remove firewall rules").await {
+        match self.load(runner, &self.deletion_script(), "remove firewall rules").await {
             // Without nft, none of our tables was ever loaded.
-            Err(Error::MissingProgram { .. }) if self.state.read(TEXT)?.is_none() => {}
+            Err(Error::MissingProgram { .. }) if self.state.read(SCRIPT_FILE)?.is_none() => {}
             other => other?,
         }
-        self.state.forget(LISTED)?;
-        self.state.forget(TEXT)
+        self.state.forget(LISTING_FILE)?;
+        self.state.forget(SCRIPT_FILE)
     }
 
     /// A script that replaces the table, whether it exists or not.
     pub(crate) fn text(&self, chains: &[String]) -> String {
         let family = self.family;
         let name = &self.name;
-        format!("{}table {family} {name} {{\n{}}}\n", self.absent(), chains.join("\n"))
+        format!("{}table {family} {name} {{\n{}}}\n", self.deletion_script(), chains.join("\n"))
     }
 
-    /// Deleting a table that does not exist fails, so it is created first.
-    fn absent(&self) -> String {
+    /// Returns a script that deletes the table. Deleting a missing table fails, so the script creates it first.
+    fn deletion_script(&self) -> String {
         let family = self.family;
         let name = &self.name;
         format!("table {family} {name}\ndelete table {family} {name}\n")
@@ -104,8 +104,8 @@ impl Table<'_> {
 }
 
 /// A base chain, called by the kernel; `None` without rules.
-pub(crate) fn hooked(name: &str, hook: &str, rules: &[String]) -> Option<String> {
-    (!rules.is_empty()).then(|| written(name, &format!("\t\ttype {hook}; policy accept;\n"), rules))
+pub(crate) fn base_chain(name: &str, hook: &str, rules: &[String]) -> Option<String> {
+    (!rules.is_empty()).then(|| format_chain(name, &format!("\t\ttype {hook}; policy accept;\n"), rules))
 }
 
 /// An anonymous set or map. It must have an element.
@@ -115,10 +115,10 @@ pub(crate) fn set<T: ToString>(elements: impl IntoIterator<Item = T>) -> String 
 
 /// A regular chain, called by other chains.
 pub(crate) fn chain(name: &str, rules: &[String]) -> String {
-    written(name, "", rules)
+    format_chain(name, "", rules)
 }
 
-fn written(name: &str, head: &str, rules: &[String]) -> String {
+fn format_chain(name: &str, head: &str, rules: &[String]) -> String {
     let mut text = format!("\tchain {name} {{\n{head}");
     for rule in rules {
         // Writing to a string cannot fail.

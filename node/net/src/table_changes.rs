@@ -14,18 +14,19 @@ use rtnetlink::sys::{AsyncSocket, AsyncSocketExt, SocketAddr, TokioSocket};
 use crate::table::MARKER;
 
 /// Length of `struct nlmsghdr`.
-pub(crate) const HEAD: usize = 16;
+pub(crate) const NETLINK_HEADER_LENGTH: usize = 16;
 /// Where the name of a table begins: after `struct nfgenmsg`, and the head of the first attribute.
-const NAME: usize = HEAD + 4 + 4;
-const END: u16 = (libc::NFNL_SUBSYS_NFTABLES << 8 | libc::NFT_MSG_NEWGEN) as u16;
+const TABLE_NAME_OFFSET: usize = NETLINK_HEADER_LENGTH + 4 + 4;
+const END_OF_TRANSACTION: u16 = (libc::NFNL_SUBSYS_NFTABLES << 8 | libc::NFT_MSG_NEWGEN) as u16;
 pub(crate) const NEW_ELEMENT: u16 = (libc::NFNL_SUBSYS_NFTABLES << 8 | libc::NFT_MSG_NEWSETELEM) as u16;
-/// Holds the reports of our largest transactions. Lost reports count as a change, and cause a slow check of all tables.
+/// The receive buffer must hold the notifications of our largest transactions. Lost notifications count as a change,
+/// and cause a slow check of all tables.
 const BUFFER_SIZE: usize = 16 << 20;
 
-/// What is known about changes of our tables by other programs. The later variants say more.
+/// Whether another program has changed our tables. Ordered from less to more certain.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum ForeignChange {
-    /// Reports are missing.
+    /// Notifications were lost, so a change cannot be ruled out.
     Possible,
     Reported,
 }
@@ -50,15 +51,12 @@ impl TableChanges {
     pub fn watch() -> io::Result<Self> {
         let socket = TokioSocket::new(libc::NETLINK_NETFILTER)?;
         socket.socket_ref().bind(&SocketAddr::new(0, 1 << (libc::NFNLGRP_NFTABLES - 1)))?;
-        // In a user namespace, the default size has to do.
+        // This fails in a user namespace, where the default size remains.
         let _ = setsockopt(socket.socket_ref(), sockopt::RcvBufForce, &BUFFER_SIZE);
         Ok(Self { socket, transaction: Transaction::default() })
     }
 
     /// Waits until another program may have changed one of our tables.
-    ///
-    /// # Errors
-    /// The socket cannot be read.
     pub async fn next(&mut self) -> io::Result<ForeignChange> {
         loop {
             match self.socket.recv_from_full().await {
@@ -87,10 +85,10 @@ impl Transaction {
     fn read(&mut self, mut messages: &[u8]) -> bool {
         let mut are_changed = false;
         while let Some(&[a, b, c, d, low, high]) = messages.first_chunk() {
-            let length = (u32::from_ne_bytes([a, b, c, d]) as usize).max(HEAD);
-            let name = messages.get(NAME..length).and_then(|rest| rest.split(|byte| *byte == 0).next());
+            let length = (u32::from_ne_bytes([a, b, c, d]) as usize).max(NETLINK_HEADER_LENGTH);
+            let name = messages.get(TABLE_NAME_OFFSET..length).and_then(|rest| rest.split(|byte| *byte == 0).next());
             let kind = u16::from_ne_bytes([low, high]);
-            if kind == END {
+            if kind == END_OF_TRANSACTION {
                 let ended = std::mem::take(self);
                 are_changed |= ended.changes_our_tables && !ended.is_ours;
             } else if let Some(name) = name {
@@ -110,7 +108,8 @@ mod tests {
     fn are_changed(steps: &[(u16, &str)]) -> bool {
         let mut messages = Vec::new();
         for (kind, name) in steps {
-            let mut message = [&[0; 4][..], &kind.to_ne_bytes(), &[0; NAME - 6], name.as_bytes(), &[0]].concat();
+            let mut message =
+                [&[0; 4][..], &kind.to_ne_bytes(), &[0; TABLE_NAME_OFFSET - 6], name.as_bytes(), &[0]].concat();
             let length = u32::try_from(message.len()).unwrap();
             message[..4].copy_from_slice(&length.to_ne_bytes());
             message.resize(message.len().next_multiple_of(4), 0);
@@ -121,8 +120,8 @@ mod tests {
 
     #[test]
     fn only_our_tables_count_and_only_in_transactions_of_others() {
-        let step = |table| (END - 1, table);
-        let end = (END, "");
+        let step = |table| (END_OF_TRANSACTION - 1, table);
+        let end = (END_OF_TRANSACTION, "");
         assert!(are_changed(&[step("basalt_lab"), step("filter"), end]));
         assert!(are_changed(&[step(MARKER), end, step("basalt_lab"), step("basalt_lab"), end]));
         assert!(!are_changed(&[step("basalt_lab"), step(MARKER), end]));

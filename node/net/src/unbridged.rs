@@ -6,10 +6,10 @@ use basalt_model::device::Rates;
 use basalt_runtime::CommandRunner;
 
 use crate::state::State;
-use crate::table::{Table, hooked};
+use crate::table::{Table, base_chain};
 use crate::{Error, IfName, rates};
 
-/// With two underscores, like the table of proxies.
+/// The second underscore avoids a conflict with a bridge's table, `basalt_NAME`.
 const NAME: &str = "basalt__direct";
 
 /// The kind of an interface without a bridge. The host accepts router advertisements from neither.
@@ -40,7 +40,7 @@ pub(crate) async fn ensure(
     let hooks = [("prerouting", sent), ("input", routers), ("postrouting", received)];
     let chains: Vec<String> = hooks
         .iter()
-        .filter_map(|(hook, rules)| hooked(hook, &format!("filter hook {hook} priority -300"), rules))
+        .filter_map(|(hook, rules)| base_chain(hook, &format!("filter hook {hook} priority -300"), rules))
         .collect();
     let of = IfName::new(NAME).expect("the table's name is a valid interface name");
     if !chains.is_empty() {

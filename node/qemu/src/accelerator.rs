@@ -1,9 +1,9 @@
 //! Chooses between KVM and emulation.
 //!
-//! That `/dev/kvm` can be opened proves nothing: inside some clouds it accepts every guest and runs only the smallest.
-//! So a test guest runs once in each boot of the host: a firmware of a hundred bytes, which enters 64-bit mode with
-//! paging on, counts down, and ends QEMU with an exit code. A processor does that in milliseconds; a kernel that has to
-//! interpret the guest's code needs minutes.
+//! Opening `/dev/kvm` is not a sufficient test: in some clouds it accepts every guest, but runs only the simplest. So a
+//! test guest runs once per boot of the host: about a hundred bytes of firmware that enter 64-bit mode with paging,
+//! count down, and exit QEMU with a known code. Hardware virtualization does that in milliseconds; a kernel that has to
+//! emulate the guest's instructions needs minutes.
 
 use std::path::Path;
 use std::time::Duration;
@@ -47,7 +47,7 @@ pub(crate) async fn choose(runner: &dyn CommandRunner, qemu: &Path, directory: &
     let works = match known.filter(|result| result.boot == boot && (result.works || result.at + RETEST_AFTER > now)) {
         Some(result) => result.works,
         None => {
-            let works = test_guest_works(runner, qemu, directory, ["kvm", "host"]).await;
+            let works = test_guest_works(runner, qemu, directory, "kvm", "host").await;
             tracing::info!(works, "tested /dev/kvm with a guest");
             if let Err(error) = save(&TestResult { boot: boot.to_owned(), works, at: now }) {
                 tracing::warn!(%error, "cannot write {RESULT_FILE}; the next agent will test again");
@@ -65,7 +65,7 @@ fn save(result: &TestResult) -> std::io::Result<()> {
     fs::rename(next, RESULT_FILE)
 }
 
-async fn test_guest_works(runner: &dyn CommandRunner, qemu: &Path, directory: &Path, [accel, cpu]: [&str; 2]) -> bool {
+async fn test_guest_works(runner: &dyn CommandRunner, qemu: &Path, directory: &Path, accel: &str, cpu: &str) -> bool {
     let path = directory.join("probe.bin");
     if let Err(error) = fs::write(&path, image()) {
         tracing::warn!(%error, "cannot write the firmware for the KVM test");
@@ -80,7 +80,7 @@ async fn test_guest_works(runner: &dyn CommandRunner, qemu: &Path, directory: &P
     matches!(ended, Err(error) if error.exit_code() == Some(SUCCESS))
 }
 
-/// The processor sees it at 0xF0000 and just below 4 GiB, where it starts, in the last 16 bytes.
+/// Returns the test firmware. It is mapped at 0xF0000 and just below 4 GiB; the reset vector is in its last 16 bytes.
 fn image() -> Vec<u8> {
     let mut image = vec![0; 0x10000];
     image[..CODE.len()].copy_from_slice(&CODE);
@@ -125,6 +125,6 @@ mod tests {
             return basalt_facility::skip(module_path!(), "qemu-system-x86 is not installed");
         };
         let directory = tempfile::tempdir().unwrap();
-        assert!(test_guest_works(&HostRunner, &qemu, directory.path(), ["tcg", "max"]).await);
+        assert!(test_guest_works(&HostRunner, &qemu, directory.path(), "tcg", "max").await);
     }
 }

@@ -56,7 +56,7 @@ use crate::accelerator::{self, Accelerator};
 use crate::passthrough;
 use crate::probe::{self, Version};
 use crate::qmp::{Qmp, QmpError, QueryStatus, RunState};
-use contact::Sought;
+use contact::PendingContacts;
 use cpu::KnownCpu;
 use events::Listeners;
 use migrate::Allocations;
@@ -79,8 +79,8 @@ struct Host {
     prefix: String,
     runner: Arc<dyn CommandRunner>,
     layout: Layout,
-    /// Guests whose agents cannot be called yet.
-    sought: Sought,
+    /// Guests whose agents must not be called until `contact` has reached them.
+    pending_contacts: PendingContacts,
     calls: Calls,
     /// Notified when the migration of any VM changes its state, or begins another round.
     migration_events: Notify,
@@ -121,13 +121,14 @@ pub struct QemuDriver {
     listeners: Listeners,
     events: Mutex<Option<mpsc::Receiver<Event>>>,
     locks: InstanceLocks,
-    /// Held from reading the list of a VM's layers until QEMU uses them. Not `locks`, which a shutdown holds for long.
+    /// Held from reading the list of a VM's layers until QEMU uses them. Separate from `locks`, which a shutdown holds
+    /// for a long time.
     layer_locks: InstanceLocks,
     disk_clients: OnceLock<Arc<dyn basalt_driver::DiskClients>>,
     sockets: Sockets,
-    /// Accepts the calls of guests that come through the kernel.
+    /// Accepts guest API connections over the kernel's vsock.
     kernel_calls: OnceLock<Task<()>>,
-    /// Stops with the driver.
+    /// Rotates the console logs until the driver is dropped.
     _rotation: Task<()>,
 }
 
@@ -148,7 +149,7 @@ impl QemuDriver {
             prefix,
             runner,
             layout,
-            sought: Sought::default(),
+            pending_contacts: PendingContacts::default(),
             calls: Calls::default(),
             migration_events: Notify::new(),
             allocations: Allocations::default(),
@@ -237,14 +238,14 @@ impl QemuDriver {
             state,
             start: last.map_or(0, |last| last.start),
             generation: if lacks_device { Generation::default() } else { stamp.generation },
-            pid: seen.process.filter(|_| state != State::Stopped).map(|process| process.pid),
+            pid: if state == State::Stopped { None } else { seen.process.map(|process| process.pid) },
             started_at: last.map(|last| last.at),
             same_boot: last.is_some_and(|last| last.boot == self.boot),
             failure,
         })
     }
 
-    /// The state, and the problem if QEMU has paused the VM by itself, or hangs.
+    /// Returns the run state, and a description of the problem if QEMU has paused the VM by itself or does not respond.
     async fn state(&self, id: InstanceId, process: Process) -> (State, Option<&'static str>) {
         let asked = async { self.qmp(id).await?.run(&QueryStatus {}).await };
         match asked.await {

@@ -33,18 +33,18 @@ const fn of(code: &'static str, variables: &'static str, secure: bool) -> Firmwa
 /// What is recorded of a VM with a BIOS, instead of the path of its firmware.
 const BIOS: &str = "bios";
 
-/// Returns the firmware of a VM, which at its `last` start had the one that is recorded. `None` if it has a BIOS, which is
-/// a part of QEMU.
+/// Returns the firmware of a VM, preferring the one recorded at its `last` start. `None` for a BIOS, which is built
+/// into QEMU.
 ///
 /// # Errors
-/// The host has none. The error says what to install.
+/// The host has no such firmware. The error says what to install.
 pub(crate) fn of_vm(kind: FirmwareKind, last: Option<&str>) -> Result<Option<Firmware>, String> {
     let secure = match kind {
         FirmwareKind::SecureUefi => true,
         FirmwareKind::Uefi => false,
         FirmwareKind::Bios => return Ok(None),
     };
-    choose(here(), secure, last).map(Some).ok_or_else(|| missing(secure))
+    choose(installed(), secure, last).map(Some).ok_or_else(|| missing(secure))
 }
 
 /// Message with the remedy for missing firmware.
@@ -64,8 +64,8 @@ pub(crate) fn record(kind: FirmwareKind, chosen: Option<Firmware>, last: Option<
     }
 }
 
-/// What the host has.
-fn here() -> impl Iterator<Item = Firmware> {
+/// Returns the firmware that is installed on this host.
+fn installed() -> impl Iterator<Item = Firmware> {
     let exists = |firmware: &Firmware| fs::exists(firmware.code) && fs::exists(firmware.variables);
     KNOWN.into_iter().filter(exists)
 }
@@ -76,19 +76,20 @@ fn choose(all: impl Iterator<Item = Firmware>, secure: bool, last: Option<&str>)
 }
 
 impl Firmware {
-    /// Whether the host has any for guests with or without secure boot.
-    pub(crate) fn is_here(secure: bool) -> bool {
-        here().any(|firmware| firmware.secure == secure)
+    /// Whether the host has firmware with secure boot, or without it.
+    pub(crate) fn is_installed(secure: bool) -> bool {
+        installed().any(|firmware| firmware.secure == secure)
     }
 
-    /// Whether it replaces one of another kind, so that the VM needs new variables: `last` is recorded of the other one.
+    /// Whether this firmware is of another kind than the one recorded as `last`, so that the VM needs new variables.
     pub(crate) fn replaces(&self, last: Option<&str>) -> bool {
         let known = KNOWN.iter().find(|known| last == Some(known.code));
         last == Some(BIOS) || known.is_some_and(|known| known.secure != self.secure)
     }
 
-    /// The guest's own variables, copied at its first start, and again if they must be `new`. The copy keeps the name
-    /// of its source, so that another firmware gets another copy, which starts with the variables that the VM had.
+    /// Returns the path of the guest's own variables, which are copied from the template at the first start or if `new`
+    /// is set. The copy has the template's name, so another firmware gets its own copy, which inherits the VM's
+    /// variables.
     pub(crate) fn variables_in(&self, state: &Path, new: bool) -> io::Result<PathBuf> {
         let name = self.variables.rsplit('/').next().unwrap_or(self.variables);
         let path = state.join(name);

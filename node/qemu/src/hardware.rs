@@ -12,7 +12,7 @@
 //!          -- 1c  the watchdog. With a BIOS, also 1d  SCSI, and 1e  graphics
 //!          -- 1f  SATA: six disks and CDs, for systems without other drivers
 //! ```
-//! A VM that has run before has the same as then: see [`Recorded`].
+//! A VM that has run before keeps its earlier layout: see [`Recorded`].
 
 pub(crate) mod arguments;
 mod boot;
@@ -53,7 +53,7 @@ pub(crate) use interface::Interface;
 pub(crate) use interface::VHOST;
 pub(crate) use place::Devices;
 pub(crate) use processor::Processor;
-pub(crate) use recorded::{NEWEST, Recorded};
+pub(crate) use recorded::{NEWEST_BOARD, Recorded};
 
 /// The device at this port is plugged in again each time the guest reboots.
 pub(crate) const VSOCK_PORT: &str = "port-vsock";
@@ -84,13 +84,13 @@ pub(crate) struct Setup<'a> {
     /// The layers of its root disk, unless that is raw.
     pub(crate) layers: Option<&'a Chain>,
     pub(crate) remote_root: Option<&'a RemoteDisk>,
-    /// The NUMA nodes of the host that have its memory; none for any.
+    /// The NUMA nodes of the host to which the memory is bound; empty for no binding.
     pub(crate) nodes: &'a [u32],
     /// Whether the VM comes from another host, and waits for its memory.
     pub(crate) arrives: bool,
 }
 
-/// A guest that will have these devices, as the owner of those that it takes from the host.
+/// Describes a guest with these devices as the owner of passthrough devices.
 pub(crate) fn owner<'a>(guest: &GuestSpec, devices: impl IntoIterator<Item = &'a Device>) -> Owner {
     let functions = devices.into_iter().filter_map(Device::pci).flat_map(|device| &device.functions);
     let functions = functions.map(|function| function.address).collect();
@@ -134,8 +134,8 @@ fn has_raw(vm: &Vm, options: &[&str]) -> Result<bool, Error> {
     }))
 }
 
-/// Returns the firmware of a VM, which at its `last` start had the one that is recorded. `None` if that is a part of QEMU,
-/// or of `raw.qemu`.
+/// Returns the firmware of a VM, preferring the one recorded at its `last` start. `None` if QEMU's built-in BIOS or
+/// `raw.qemu` provides it.
 pub(crate) fn firmware(vm: &Vm, last: Option<&str>) -> Result<Option<Firmware>, Error> {
     if replaces_firmware(vm)? { Ok(None) } else { firmware::of_vm(vm.firmware, last).map_err(Error::Host) }
 }
@@ -147,7 +147,8 @@ pub(crate) fn arguments(guest: &GuestSpec, setup: &Setup<'_>) -> Result<Vec<Stri
     process(&mut out, guest, setup);
     board(&mut out, guest, vm, setup);
     if setup.devices.iommu {
-        // Before all devices. To remap interrupts, QEMU has to emulate their controller, instead of the kernel.
+        // The IOMMU must precede all other devices. Interrupt remapping needs QEMU, not the kernel, to emulate the I/O
+        // APIC.
         out.option("-machine", "kernel-irqchip=split");
         out.option("-device", "intel-iommu,intremap=on,caching-mode=on");
     }
@@ -216,14 +217,14 @@ fn board(out: &mut Arguments, guest: &GuestSpec, vm: &Vm, setup: &Setup<'_>) {
         }
     }
     if setup.devices.headroom.is_some() && setup.accelerator == Accelerator::Tcg {
-        // An emulated processor that comes later never returns from the firmware for secure boot. Without these, QEMU refuses
-        // to add one where that would run.
+        // A hot-plugged emulated CPU hangs in the secure boot firmware. With these options, QEMU refuses the hot-plug
+        // instead.
         out.option("-global", "ICH9-LPC.x-smi-cpu-hotplug=off");
         out.option("-global", "ICH9-LPC.x-smi-cpu-hotunplug=off");
     }
     let mut backend = memory_backend("memory", memory, setup);
     if vm.huge_pages {
-        // All of them now: without enough of them, QEMU would be killed later.
+        // Allocate all huge pages now: if they ran out later, QEMU would be killed.
         backend["hugetlb"] = true.into();
         backend["prealloc"] = true.into();
     }
@@ -262,7 +263,7 @@ fn channels(out: &mut Arguments, setup: &Setup<'_>) {
     out.option("-chardev", format!("socket,id=console,path={socket},server=on,wait=off,logfile={log},logappend=on"));
     out.option("-serial", "chardev:console");
     if setup.serves_screen.spice {
-        // This changes nothing for the guest. Encoders of video would start programs, for which the sandbox kills QEMU.
+        // SPICE is invisible to the guest. Video encoders would start programs, for which the sandbox kills QEMU.
         let options = "disable-ticketing=on,streaming-video=off";
         out.option("-spice", format!("unix=on,addr={},{options}", file(SCREEN_SOCKET)));
     }
@@ -301,7 +302,7 @@ fn fixtures(out: &mut Arguments, setup: &Setup<'_>, vm: &Vm) {
             let device = json!({ "driver": "vhost-vsock-pci", "id": "vsock", "guest-cid": vm.vsock_id });
             out.function(0, 4, device);
         }
-        // Such a device cannot be moved: it was unplugged before, and is plugged in again after that.
+        // This device cannot be migrated: it was unplugged on the source, and is plugged in again afterwards.
         Vsock::Program(_) if setup.arrives => {}
         Vsock::Program(_) => {
             let control = vsock::control(setup.directory);
@@ -328,7 +329,7 @@ fn fixtures(out: &mut Arguments, setup: &Setup<'_>, vm: &Vm) {
     out.function(2, 0, json!({ "driver": "virtio-9p-pci", "id": "config", "fsdev": "config", "mount_tag": "config" }));
 }
 
-/// The controllers for disks and for the screen. Systems that need a BIOS may not look behind ports.
+/// Adds the SCSI controller and the graphics card. With a BIOS, guests may not find devices behind PCIe root ports.
 fn controllers(out: &mut Arguments, vm: &Vm, devices: &Devices) {
     let mut scsi = json!({ "driver": "virtio-scsi-pci", "id": "scsi", "bus": "port1" });
     let card = if devices.standard_vga { "VGA" } else { "virtio-vga" };

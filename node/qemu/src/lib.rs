@@ -21,8 +21,8 @@
 //!
 //! **Failure.** A failed start leaves a stopped guest, and QEMU's own messages in the error and in the log.
 //!
-//! **Not here.** Disks, bridges and switch ports: the agent creates them before `start`. What microVMs have, too, is in
-//! [`basalt_vm`].
+//! **Not here.** Disks, bridges and switch ports: the agent creates them before `start`. Code shared with microVMs is
+//! in [`basalt_vm`].
 
 mod accelerator;
 mod driver;

@@ -1,7 +1,7 @@
-//! VM memory files: a line of text, then QEMU's stream, all compressed.
+//! Files of saved VM memory: a header line, then QEMU's migration stream, all compressed.
 //!
-//! A file gets its name once it is complete. Others may have written the directory, so only plain files count. Everything here
-//! blocks.
+//! A file is renamed to its final name once it is complete. The directory may have been imported, so only regular files
+//! are accepted. All functions block.
 
 use std::fs::File;
 use std::io::{self, BufRead, BufReader, Read, Write};
@@ -14,32 +14,32 @@ use zstd::stream::write::Encoder;
 
 const FILE: &str = "memory.zst";
 /// The name of an incomplete file.
-const NEXT: &str = "memory.next";
-/// The fastest: the VM may be waiting.
-const LEVEL: i32 = 1;
+const PARTIAL_FILE: &str = "memory.next";
+/// The fastest compression level, because the VM may be paused meanwhile.
+const COMPRESSION_LEVEL: i32 = 1;
 /// Size of the pieces that are compressed.
-const PIECE: usize = 256 << 10;
-/// The longest line of text, far above any that is written.
-const LONGEST_HEAD: u64 = 1 << 20;
+const CHUNK_BYTES: usize = 256 << 10;
+/// Limit on the header line, far above any that is written.
+const MAX_HEAD_BYTES: u64 = 1 << 20;
 
 /// Writes a file until `memory` ends. It may take at most `limit` bytes.
 ///
 /// # Errors
 /// [`io::ErrorKind::FileTooLarge`] if it would take more.
 pub(crate) fn write(directory: &Path, head: &str, memory: impl Read, limit: Option<u64>) -> io::Result<()> {
-    let path = directory.join(NEXT);
+    let path = directory.join(PARTIAL_FILE);
     ignore_missing(fs::remove_file(&path))?;
     let file = File::options().write(true).create_new(true).mode(0o600).open(path)?;
-    let mut out = Encoder::new(Limited { file, left: limit.unwrap_or(u64::MAX) }, LEVEL)?;
+    let mut out = Encoder::new(Limited { file, left: limit.unwrap_or(u64::MAX) }, COMPRESSION_LEVEL)?;
     out.include_checksum(true)?;
     writeln!(out, "{head}")?;
-    io::copy(&mut BufReader::with_capacity(PIECE, memory), &mut out)?;
+    io::copy(&mut BufReader::with_capacity(CHUNK_BYTES, memory), &mut out)?;
     out.finish()?.file.sync_all()
 }
 
-/// Gives a file that was written its name.
+/// Renames a completely written file to its final name.
 pub(crate) fn complete(directory: &Path) -> io::Result<()> {
-    fs::rename(directory.join(NEXT), directory.join(FILE))?;
+    fs::rename(directory.join(PARTIAL_FILE), directory.join(FILE))?;
     File::open(directory)?.sync_all()
 }
 
@@ -48,9 +48,9 @@ pub(crate) fn open(directory: &Path) -> io::Result<Option<(String, impl Read + u
     if !exists(directory)? {
         return Ok(None);
     }
-    let mut content = BufReader::with_capacity(PIECE, Decoder::new(File::open(directory.join(FILE))?)?);
+    let mut content = BufReader::with_capacity(CHUNK_BYTES, Decoder::new(File::open(directory.join(FILE))?)?);
     let mut head = String::new();
-    (&mut content).take(LONGEST_HEAD).read_line(&mut head)?;
+    (&mut content).take(MAX_HEAD_BYTES).read_line(&mut head)?;
     Ok(Some((head, content)))
 }
 
@@ -64,7 +64,7 @@ pub(crate) fn exists(directory: &Path) -> io::Result<bool> {
 
 /// Removes the file, complete or not.
 pub(crate) fn remove(directory: &Path) -> io::Result<()> {
-    ignore_missing(fs::remove_file(directory.join(NEXT)))?;
+    ignore_missing(fs::remove_file(directory.join(PARTIAL_FILE)))?;
     match fs::remove_file(directory.join(FILE)) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
         removed => {
@@ -139,7 +139,7 @@ mod tests {
         let (directory, secret) = (directory.path().join("state"), directory.path().join("secret"));
         std::fs::create_dir(&directory).unwrap();
         std::fs::write(&secret, "").unwrap();
-        for name in [FILE, NEXT] {
+        for name in [FILE, PARTIAL_FILE] {
             std::os::unix::fs::symlink(&secret, directory.join(name)).unwrap();
         }
         assert_eq!(content(&directory), None);

@@ -60,7 +60,7 @@ impl Topology {
         let free = |(number, node): &(&u32, &Node)| node.memory.saturating_sub(used.get(number).copied().unwrap_or(0));
         let chosen = match wanted {
             Nodes::Set(set) => set.clone(),
-            // Of equals, the last one would win.
+            // Reversed, so that the lowest node wins a tie: `max_by_key` returns the last maximum.
             Nodes::Balanced => {
                 let best = self.0.iter().rev().filter(|(_, node)| !node.cpus.is_empty()).max_by_key(free);
                 vec![best.map_or(0, |(number, _)| *number)]

@@ -5,8 +5,8 @@
 //!   take     claim -> the host's driver lets go -> QEMU's user may open the device      see `claim`
 //!   return   the host's driver has it again -> the claim is removed
 //! ```
-//! **Invariants.** A device is claimed before the host loses it, and until the host has it back. So a later agent can finish
-//! either step, and no VM returns what another one uses: the kernel would wait for that one to end.
+//! **Invariants.** A device is claimed from before the host loses it until the host has it back. So a later agent can
+//! finish either step, and no VM returns a device that another VM uses: the kernel would block until that VM ends.
 
 mod claim;
 mod pci;
@@ -32,7 +32,7 @@ const SYSFS: &str = "/sys";
 #[derive(Debug, Clone)]
 pub(crate) struct Owner {
     pub(crate) id: InstanceId,
-    /// For those who want the same device.
+    /// The instance name, for the error that another VM gets if it wants the same device.
     pub(crate) name: String,
     /// The user that its QEMU runs as.
     pub(crate) user: u32,
@@ -63,7 +63,7 @@ pub(crate) async fn take(runner: &dyn CommandRunner, owner: &Owner, device: Host
     let sysfs = Path::new(SYSFS);
     let taken = match device {
         HostDevice::Pci(device) => {
-            // If it fails, the driver may be a part of the kernel. Otherwise, the next step says that it is missing.
+            // A failure is harmless if the driver is built in. Otherwise, the next step reports that it is missing.
             if let Err(error) = runner.run(Invocation::new("modprobe").arg(pci::DRIVER)).await {
                 tracing::debug!(%error, "cannot load the PCI passthrough driver");
             }
@@ -76,14 +76,13 @@ pub(crate) async fn take(runner: &dyn CommandRunner, owner: &Owner, device: Host
     taken.unwrap_or_else(|panicked| Err(panicked.to_string()))
 }
 
-/// Lets QEMU lock all memory of its VM, which PCI devices write to without the host's knowledge.
+/// Lets QEMU lock all memory of its VM, which PCI devices access by DMA.
 pub(crate) async fn allow_locking(runner: &dyn CommandRunner, pid: u32) -> Result<(), ExecError> {
     let limit = Invocation::new("prlimit").args([format!("--pid={pid}"), "--memlock=unlimited".to_owned()]);
     runner.run(limit).await.map(drop)
 }
 
-/// Gives the host back what a VM has taken, except for what the devices need that it `keeps`. QEMU must have closed
-/// the rest. Idempotent.
+/// Returns a VM's devices to the host, except for those in `keeps`. QEMU must have closed the others. Idempotent.
 pub(crate) async fn give_back(id: InstanceId, keeps: &[HostDevice]) -> io::Result<()> {
     let claims = Claims::of_host();
     let kept: BTreeSet<String> = keeps.iter().flat_map(claimed).collect();
@@ -102,7 +101,7 @@ pub(crate) async fn give_back(id: InstanceId, keeps: &[HostDevice]) -> io::Resul
     spawn_blocking("qemu passthrough", work).await.unwrap_or_else(|panicked| Err(io::Error::other(panicked)))
 }
 
-/// Whether a VM has something of the host.
+/// Whether a VM has claimed any host device.
 pub(crate) fn is_held_by(id: InstanceId) -> bool {
     !Claims::of_host().of_vm(id).is_empty()
 }
@@ -159,7 +158,7 @@ fn check_unused(sysfs: &Path, device: &Path) -> Result<(), String> {
     Ok(())
 }
 
-/// A device, until it is unplugged from the host: it then comes back with another number.
+/// A USB device of the host. If it is reconnected, it gets a new number and counts as another device.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct UsbDevice {
     /// Name of the device in the instance's configuration.

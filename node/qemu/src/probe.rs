@@ -51,7 +51,7 @@ pub(crate) async fn boards(runner: &dyn CommandRunner, qemu: &Path) -> Result<BT
 pub(crate) async fn has_spice(runner: &dyn CommandRunner, qemu: &Path) -> bool {
     match ask(runner, qemu, &["-spice", "help"]).await {
         Ok(_) => true,
-        // It also fails when it has listed the options, but then without a message.
+        // QEMU also exits with 1 after listing the options, but then prints no error.
         Err(error) => error.exit_code() == Some(1) && error.stderr().trim().is_empty(),
     }
 }
@@ -108,7 +108,7 @@ pub(crate) fn probe(version: Result<Version, String>, accelerator: Accelerator) 
     let exists = |path: &str| fs::exists(path);
     let vsock = Vsock::of_host() != Vsock::Absent;
     let agent = agent::program().is_ok();
-    let has_firmware = [true, false].map(Firmware::is_here);
+    let has_firmware = [true, false].map(Firmware::is_installed);
     let tap = exists("/dev/net/tun");
     let kvm = accelerator == Accelerator::Kvm;
     let mut problems = Vec::new();

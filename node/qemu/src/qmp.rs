@@ -1,8 +1,8 @@
 //! QMP, the protocol that controls a running QEMU: one JSON object per line, each way, over a Unix socket.
 //!
-//! QEMU accepts the next client of a socket only when the one before has left, so connections are short; the time to
-//! connect includes that wait. Events have a socket of their own. QEMU has given up the rights to open most files, so
-//! they are opened here and sent along.
+//! QEMU accepts the next client of a socket only when the previous one has disconnected, so connections are short; the
+//! time to connect includes that wait. Events have their own socket. QEMU has dropped the privileges to open most
+//! files, so they are opened here and passed as descriptors.
 
 mod command;
 
@@ -67,30 +67,30 @@ pub(crate) enum QmpError {
 impl QmpError {
     /// Whether QEMU refused a command because it does not have the object.
     fn is_missing(&self) -> bool {
-        self.says(|text| text.ends_with("not found") || text.starts_with("Failed to find"))
+        self.refusal_matches(|text| text.ends_with("not found") || text.starts_with("Failed to find"))
     }
 
-    /// Whether QEMU refused to ask the guest again for a device that it has asked for, or that the guest is just taking.
+    /// Whether QEMU refused an unplug because one is already pending, or the guest is still initializing the device.
     fn is_pending(&self) -> bool {
-        self.says(|text| text.contains("in the process of unplug") || text.contains("guest is busy"))
+        self.refusal_matches(|text| text.contains("in the process of unplug") || text.contains("guest is busy"))
     }
 
     /// Whether QEMU still uses the object to be removed.
     fn is_busy(&self) -> bool {
-        self.says(|text| text.ends_with("is busy"))
+        self.refusal_matches(|text| text.ends_with("is busy"))
     }
 
     /// Whether QEMU refused a processor because the firmware for secure boot would not take it.
     pub(crate) fn is_barred_by_firmware(&self) -> bool {
-        self.says(|text| text.contains("with SMI wasn't enabled"))
+        self.refusal_matches(|text| text.contains("with SMI wasn't enabled"))
     }
 
     /// Whether nobody listens on the socket that QEMU was to connect to.
     pub(crate) fn is_unserved(&self) -> bool {
-        self.says(|text| text.contains("Failed to connect"))
+        self.refusal_matches(|text| text.contains("Failed to connect"))
     }
 
-    fn says(&self, is_meant: impl Fn(&str) -> bool) -> bool {
+    fn refusal_matches(&self, is_meant: impl Fn(&str) -> bool) -> bool {
         matches!(self, QmpError::Refused { text, .. } if is_meant(text))
     }
 }
@@ -140,7 +140,7 @@ impl Qmp {
         if let Ok(answer) = timeout(ANSWER_TIMEOUT, self.ask(command, file)).await {
             return answer;
         }
-        // The next command must fail: it would take the late answer for its own.
+        // Close the connection, or the next command would mistake the late answer for its own.
         let _ = self.stream.shutdown().await;
         Err(QmpError::Timeout { command: C::NAME, after: ANSWER_TIMEOUT })
     }
@@ -167,7 +167,7 @@ impl Qmp {
         self.run_on(file, |filename| BlockdevAdd { node: node(&filename) }).await.map(drop)
     }
 
-    /// Runs a command that opens a file by its name. `named` returns it for the name under which QEMU finds this one.
+    /// Passes `file` to QEMU, and runs the command that `named` builds from the name under which QEMU can open it.
     pub(crate) async fn run_on<C: Command>(
         &mut self,
         file: &File,
@@ -189,7 +189,7 @@ impl Qmp {
                 Err(error) if !error.is_pending() => return Err(error),
                 Ok(_) | Err(_) => {}
             }
-            match timeout(RELEASE_RETRY_INTERVAL.min(limit), self.is_released(id)).await {
+            match timeout(RELEASE_RETRY_INTERVAL.min(limit), self.wait_for_release(id)).await {
                 Ok(released) => return released,
                 Err(_) if begun.elapsed() < limit => {}
                 Err(_) => return Err(QmpError::InUse),
@@ -197,7 +197,7 @@ impl Qmp {
         }
     }
 
-    async fn is_released(&mut self, id: &str) -> Result<(), QmpError> {
+    async fn wait_for_release(&mut self, id: &str) -> Result<(), QmpError> {
         while !self.released.contains(id) {
             self.message().await?;
         }
@@ -232,7 +232,7 @@ impl Qmp {
         }
     }
 
-    /// Sends a file with the beginning of a line. Returns the length of that.
+    /// Sends the start of a line together with a descriptor. Returns the number of bytes sent.
     async fn send_with(&self, line: &[u8], file: &File) -> io::Result<usize> {
         let stream = self.stream.get_ref();
         let send = || -> io::Result<usize> {
@@ -254,7 +254,7 @@ impl Qmp {
         if let Message::Event { event, data } = &message
             && event == "DEVICE_DELETED"
         {
-            // Those that QEMU has made by itself have no name.
+            // Devices that QEMU created itself have a path, but no id.
             let names = ["device", "path"].iter().filter_map(|key| data[key].as_str());
             self.released.extend(names.map(str::to_owned));
         }

@@ -17,7 +17,7 @@ use basalt_runtime::{CommandRunner, ExecError, block_in_place, fs};
 use basalt_vm::launch::{Launch, wait_for_socket};
 
 const PROGRAM: &str = "swtpm";
-/// Enters the directory of the state while the command may: the guest's user cannot enter those above.
+/// Script that enters the state directory while still root: the guest's user cannot traverse its parents.
 const ENTER: &str = r#"cd "$1"; shift; exec "$@""#;
 /// The loaded AppArmor profiles, as lines of `NAME (MODE)`.
 const PROFILES: &str = "/sys/kernel/security/apparmor/profiles";
@@ -78,8 +78,8 @@ fn command(program: &Path, state: &Path, control: &Path, user: u32, profiles: &s
     enter.into_iter().chain(rights).chain(profile).chain(serve).map(str::to_owned).collect()
 }
 
-/// Gives the directory with the state to the guest's user, whose number is another one in a copy of the VM. A link in it
-/// could lead anywhere, so only plain files change hands.
+/// Makes the guest's user, whose uid differs in a copy of the VM, the owner of the state directory. A link in it could
+/// lead anywhere, so only regular files with one link are changed.
 fn own_state(directory: &Path, user: u32) -> io::Result<()> {
     block_in_place(|| {
         match DirBuilder::new().mode(0o700).create(directory) {

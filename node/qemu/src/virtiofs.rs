@@ -19,8 +19,8 @@ use basalt_vm::launch::{Launch, wait_for_socket};
 /// Where packages install the program, out of the search path.
 const PROGRAMS: [&str; 3] = ["/usr/libexec/virtiofsd", "/usr/lib/qemu/virtiofsd", "/usr/lib/virtiofsd"];
 
-/// Mounts a directory for the rest of the command alone. Other guests may write above the directory: no link on the way may have
-/// led elsewhere. Once it is the working directory, nobody can exchange it any more.
+/// Script that bind-mounts the directory, then runs the server. Other guests may write to its parents, so the script
+/// checks that the path has no symbolic link. It mounts its working directory, which cannot be swapped after the check.
 const MOUNT: &str = r#"source=$1 place=$2 options=$3; shift 3
 cd -P "$source"; [ "$(pwd -P)" = "$source" ] || { echo "a part of its path is a link" >&2; exit 1; }
 mkdir -p "$place"; mount -c --bind . "$place"; mount -c --make-private "$place"
@@ -36,8 +36,8 @@ pub(crate) fn socket(directory: &Path, port: usize) -> PathBuf {
     directory.join(format!("fs{port}.sock"))
 }
 
-/// Ends the server at a port if QEMU never connected to it, as when the agent was killed meanwhile: it ends after its first
-/// client. Any other one ends by itself.
+/// Stops a server to which QEMU never connected, as after a crash of the agent. virtiofsd exits after its first client,
+/// so connecting is enough.
 pub(crate) fn dismiss(directory: &Path, port: usize) {
     drop(UnixStream::connect(socket(directory, port)));
 }

@@ -16,7 +16,7 @@ pub(super) async fn look(
     wanted: &RemoteImage,
     architectures: &[String],
 ) -> Result<Offer, Error> {
-    let answer = fetcher.head(access, url, &reported(architectures)).await;
+    let answer = fetcher.head(access, url, &client_headers(architectures)).await;
     let answer = answer.map_err(|error| match error {
         Error::Missing(url) => Error::Missing(format!("Image {url}")),
         other => other,
@@ -48,7 +48,7 @@ pub(super) async fn look(
 }
 
 /// Returns the headers by which servers select an image.
-fn reported(architectures: &[String]) -> HeaderMap {
+fn client_headers(architectures: &[String]) -> HeaderMap {
     let mut headers = HeaderMap::new();
     if let Ok(value) = HeaderValue::from_str(&architectures.join(", ")) {
         headers.insert(HeaderName::from_static("lxd-server-architectures"), value.clone());

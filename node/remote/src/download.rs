@@ -60,7 +60,7 @@ impl<'a> Download<'a> {
 
     async fn file(&mut self, mut answer: Answer, file: &OfferedFile, what: &'static str) -> Result<(), Error> {
         let total = file.size.or(answer.length());
-        self.fits(&answer.url, total.unwrap_or(0))?;
+        self.check_size_limit(&answer.url, total.unwrap_or(0))?;
         let mut meter = Meter::new(what, total, self.notify);
         let mut hash = Sha256::new();
         let mut count = 0u64;
@@ -72,7 +72,7 @@ impl<'a> Download<'a> {
                     format!("is longer than the {} bytes announced", file.size.unwrap_or(0)),
                 ));
             }
-            self.fits(&answer.url, bytes.len() as u64)?;
+            self.check_size_limit(&answer.url, bytes.len() as u64)?;
             hash.update(&bytes);
             self.import.write(&bytes).await.map_err(Error::Store)?;
             meter.add(bytes.len());
@@ -92,7 +92,7 @@ impl<'a> Download<'a> {
     async fn parts(&mut self, answer: Answer) -> Result<(), Error> {
         let url = answer.url.clone();
         let total = answer.length();
-        self.fits(&url, total.unwrap_or(0))?;
+        self.check_size_limit(&url, total.unwrap_or(0))?;
         let content_type = answer.text(&CONTENT_TYPE).unwrap_or_default().to_owned();
         let chunks = futures_util::stream::try_unfold(answer, |mut answer| async move {
             Ok(answer.chunk().await?.map(|bytes| (bytes, answer)))
@@ -108,7 +108,7 @@ impl<'a> Download<'a> {
             }
             seen += 1;
             while let Some(bytes) = form.chunk().await? {
-                self.fits(&url, bytes.len() as u64)?;
+                self.check_size_limit(&url, bytes.len() as u64)?;
                 self.import.write(&bytes).await.map_err(Error::Store)?;
                 meter.add(bytes.len());
             }
@@ -117,7 +117,7 @@ impl<'a> Download<'a> {
         Ok(())
     }
 
-    fn fits(&self, url: &Url, more: u64) -> Result<(), Error> {
+    fn check_size_limit(&self, url: &Url, more: u64) -> Result<(), Error> {
         if self.import.size().saturating_add(more) <= self.limit {
             Ok(())
         } else {

@@ -33,18 +33,18 @@ use crate::proxy::{self, Proxies};
 use crate::url::Url;
 
 /// Time limit for resolving a name, and for connecting to one address, handshake included.
-const CONNECT: Duration = Duration::from_secs(10);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 /// Time limit for resolving a name that a proxy resolves anyway: hosts behind one often reach no name server.
-const KNOWN: Duration = Duration::from_secs(2);
+const PROXIED_RESOLVE_TIMEOUT: Duration = Duration::from_secs(2);
 /// Time limit from the request to the head of the answer.
 const TIMEOUT: Duration = Duration::from_secs(30);
 /// Time limit for one chunk of a body.
-const CHUNK: Duration = Duration::from_secs(30);
+const CHUNK_TIMEOUT: Duration = Duration::from_secs(30);
 /// Time limit for a body that is read as a whole.
-const WHOLE: Duration = Duration::from_secs(120);
-const REDIRECTS: usize = 5;
+const BODY_TIMEOUT: Duration = Duration::from_secs(120);
+const MAX_REDIRECTS: usize = 5;
 /// LXD and Incus servers choose answers by the client's name.
-const AGENT: HeaderValue =
+const CLIENT_NAME: HeaderValue =
     HeaderValue::from_static(concat!("basalt/", env!("CARGO_PKG_VERSION"), " (Linux; image pull)"));
 
 /// TLS settings and allowed addresses for one server.
@@ -99,12 +99,12 @@ impl Fetcher {
 
     /// Requests `url` and follows redirects. Any status but success is an error; "not found" has its own variant.
     pub(super) async fn get(&self, access: &ServerAccess, url: &Url, headers: &HeaderMap) -> Result<Answer, Error> {
-        self.ask(access, Method::GET, url, headers).await
+        self.request_with_redirects(access, Method::GET, url, headers).await
     }
 
     /// Requests only the headers, otherwise like `get`.
     pub(super) async fn head(&self, access: &ServerAccess, url: &Url, headers: &HeaderMap) -> Result<Answer, Error> {
-        self.ask(access, Method::HEAD, url, headers).await
+        self.request_with_redirects(access, Method::HEAD, url, headers).await
     }
 
     /// Sends a GET without a deadline for the answer; the caller sets one.
@@ -117,13 +117,13 @@ impl Fetcher {
     /// Opens a websocket. `url` has its path in the server's API.
     pub async fn websocket(&self, access: &ServerAccess, url: &Url) -> Result<Upgraded, Error> {
         let (mut sender, driver) = connect(access, url).await?;
-        // It ends once the connection is handed over.
+        // The driver task ends once the connection is upgraded.
         let _driver = basalt_runtime::spawn("websocket to another server", async move {
             let _ = driver.with_upgrades().await;
         });
         let request = Request::get(url.path())
             .header(HOST, url.authority())
-            .header(USER_AGENT, AGENT)
+            .header(USER_AGENT, CLIENT_NAME)
             .header(CONNECTION, "Upgrade")
             .header(UPGRADE, "websocket")
             .header(SEC_WEBSOCKET_VERSION, "13")
@@ -142,7 +142,7 @@ impl Fetcher {
         hyper::upgrade::on(response).await.map_err(|e| Error::unreachable(url, basalt_runtime::chain(&e)))
     }
 
-    async fn ask(
+    async fn request_with_redirects(
         &self,
         access: &ServerAccess,
         method: Method,
@@ -150,7 +150,7 @@ impl Fetcher {
         headers: &HeaderMap,
     ) -> Result<Answer, Error> {
         let mut now = url.clone();
-        for _ in 0..=REDIRECTS {
+        for _ in 0..=MAX_REDIRECTS {
             let request = Request::builder().method(method.clone()).body(Body::empty());
             let mut request = request.map_err(|e| Error::refused(&now, e))?;
             request.headers_mut().extend(headers.clone());
@@ -164,7 +164,7 @@ impl Fetcher {
             let location = answer.headers.get(LOCATION).and_then(|v| v.to_str().ok());
             now = now.redirected(location.ok_or_else(|| Error::broken(&now, "redirects without a valid location"))?)?;
         }
-        Err(Error::broken(url, format!("more than {REDIRECTS} redirects")))
+        Err(Error::broken(url, format!("more than {MAX_REDIRECTS} redirects")))
     }
 
     /// Sends one request with its body, and returns the answer with any status. Does not follow redirects.
@@ -188,9 +188,9 @@ impl Connection {
         Ok(Connection { sender, _driver })
     }
 
-    /// Whether it accepts another request.
+    /// Whether the connection accepts another request.
     pub(super) async fn is_ready(&mut self) -> bool {
-        matches!(tokio::time::timeout(CONNECT, self.sender.ready()).await, Ok(Ok(())))
+        matches!(tokio::time::timeout(CONNECT_TIMEOUT, self.sender.ready()).await, Ok(Ok(())))
     }
 
     /// Sends a request with the usual deadline.
@@ -209,7 +209,7 @@ impl Connection {
         *request.uri_mut() = url.path().parse().map_err(|_| Error::refused(url, "is not a path"))?;
         let host = HeaderValue::from_str(&url.authority()).map_err(|e| Error::refused(url, e))?;
         request.headers_mut().insert(HOST, host);
-        request.headers_mut().entry(USER_AGENT).or_insert(AGENT);
+        request.headers_mut().entry(USER_AGENT).or_insert(CLIENT_NAME);
         let sent = self.sender.send_request(request);
         let response = match deadline {
             None => sent.await,
@@ -235,22 +235,22 @@ async fn resolve(url: &Url, limit: Duration) -> Result<Vec<SocketAddr>, Error> {
 /// receives the name.
 async fn connect(access: &ServerAccess, url: &Url) -> Result<(SendRequest<Body>, Driver), Error> {
     let proxy = access.proxies.for_host(url.host());
-    let found = resolve(url, if proxy.is_some() { KNOWN } else { CONNECT }).await;
+    let found = resolve(url, if proxy.is_some() { PROXIED_RESOLVE_TIMEOUT } else { CONNECT_TIMEOUT }).await;
     // Only the proxy may know the name.
     let addresses = if proxy.is_some() { found.unwrap_or_default() } else { found? };
     // One refused address rules out the name: otherwise the server could choose which address is used.
     for address in &addresses {
-        guard::judge(address.ip(), &access.allowed).map_err(|why| Error::refused(url, why))?;
-        guard::judge_for_project(url, address.ip(), &access.policy).map_err(|why| Error::refused(url, why))?;
+        guard::check_address(address.ip(), &access.allowed).map_err(|why| Error::refused(url, why))?;
+        guard::check_address_for_project(url, address.ip(), &access.policy).map_err(|why| Error::refused(url, why))?;
     }
     let name = ServerName::try_from(url.host().to_owned()).map_err(|e| Error::refused(url, e))?;
     if let Some(proxy) = proxy {
-        let opened = https::open_over(proxy::connect(proxy, url), name, access.tls.clone(), CONNECT).await;
+        let opened = https::open_over(proxy::connect(proxy, url), name, access.tls.clone(), CONNECT_TIMEOUT).await;
         return opened.map_err(|error| Error::unreachable(url, basalt_runtime::chain(&error)));
     }
     let mut last = Error::unreachable(url, "its name has no address");
     for address in addresses {
-        match https::open(address, name.clone(), access.tls.clone(), CONNECT).await {
+        match https::open(address, name.clone(), access.tls.clone(), CONNECT_TIMEOUT).await {
             Ok(opened) => return Ok(opened),
             Err(error) => last = Error::unreachable(url, basalt_runtime::chain(&error)),
         }
@@ -264,10 +264,10 @@ async fn failure(status: StatusCode, answer: Answer) -> Error {
         return Error::Missing(url.to_string());
     }
     // API servers explain the error; the text of other servers is not repeated.
-    let said = answer.json::<basalt_types::envelope::Envelope<()>>(64 << 10).await.ok().map(|e| e.error);
-    let said =
-        said.filter(|text| !text.is_empty() && text.len() < 500).map(|text| format!(": {text}")).unwrap_or_default();
-    Error::broken(&url, format!("answered {status}{said}"))
+    let message = answer.json::<basalt_types::envelope::Envelope<()>>(64 << 10).await.ok().map(|e| e.error);
+    let message =
+        message.filter(|text| !text.is_empty() && text.len() < 500).map(|text| format!(": {text}")).unwrap_or_default();
+    Error::broken(&url, format!("answered {status}{message}"))
 }
 
 async fn trusted(ca_file: Option<PathBuf>) -> Result<Arc<ClientConfig>, Error> {
@@ -310,7 +310,7 @@ impl Answer {
     /// Returns the next bytes of the body.
     pub async fn chunk(&mut self) -> Result<Option<Bytes>, Error> {
         loop {
-            let frame = tokio::time::timeout(CHUNK, self.body.frame());
+            let frame = tokio::time::timeout(CHUNK_TIMEOUT, self.body.frame());
             match frame.await.map_err(|_| Error::unreachable(&self.url, "it stalled"))? {
                 None => return Ok(None),
                 Some(Err(error)) => {
@@ -328,7 +328,7 @@ impl Answer {
     /// Returns the whole body, at most `limit` bytes.
     pub(super) async fn whole(mut self, limit: usize) -> Result<Vec<u8>, Error> {
         let url = self.url.clone();
-        let read = tokio::time::timeout(WHOLE, self.read_to_end(limit)).await;
+        let read = tokio::time::timeout(BODY_TIMEOUT, self.read_to_end(limit)).await;
         read.map_err(|_| Error::unreachable(&url, "the download timed out"))?
     }
 

@@ -18,7 +18,7 @@ const METADATA_V6: Ipv6Addr = Ipv6Addr::new(0xfd00, 0xec2, 0, 0, 0, 0, 0, 0x254)
 ///
 /// # Errors
 /// The address is refused. The text has the reason and the key that can allow it.
-pub(super) fn judge(address: IpAddr, allowed: &[IpNet]) -> Result<(), String> {
+pub(super) fn check_address(address: IpAddr, allowed: &[IpNet]) -> Result<(), String> {
     let what = match address {
         IpAddr::V4(v4) => kind_v4(v4),
         IpAddr::V6(v6) => kind_v6(v6),
@@ -31,15 +31,18 @@ pub(super) fn judge(address: IpAddr, allowed: &[IpNet]) -> Result<(), String> {
 }
 
 /// Checks the server that a request names against the list of its project.
-pub(super) fn judge_server(url: &Url, policy: &ServerPolicy) -> Result<(), String> {
-    let Some(listed) = policy.listed.as_ref().filter(|_| !is_listed(url, policy)) else { return Ok(()) };
+pub(super) fn check_server(url: &Url, policy: &ServerPolicy) -> Result<(), String> {
+    let Some(listed) = &policy.listed else { return Ok(()) };
+    if is_listed(url, policy) {
+        return Ok(());
+    }
     let listed: Vec<&str> = listed.iter().map(String::as_str).collect();
     let remedy = remedy(RESTRICTED_IMAGES_SERVERS.name());
     Err(format!("is not in {RESTRICTED_IMAGES_SERVERS} of the project: use one of {}, or {remedy}", listed.join(", ")))
 }
 
 /// Checks an address of the server in `url`. The refusal omits it: a tenant need not learn what internal names resolve to.
-pub(super) fn judge_for_project(url: &Url, address: IpAddr, policy: &ServerPolicy) -> Result<(), String> {
+pub(super) fn check_address_for_project(url: &Url, address: IpAddr, policy: &ServerPolicy) -> Result<(), String> {
     if !policy.public_only || is_public(address) || is_listed(url, policy) {
         return Ok(());
     }
@@ -59,7 +62,7 @@ fn is_public(address: IpAddr) -> bool {
                 matches!(v4.octets(), [100, 64..=127, ..] | [192, 0, 0, _] | [198, 18 | 19, ..] | [240..=255, ..]);
             kind_v4(v4).is_none() && !v4.is_private() && !is_special
         }
-        IpAddr::V6(v6) => match inner(v6) {
+        IpAddr::V6(v6) => match embedded_v4(v6) {
             Some(v4) => is_public(v4.into()),
             // Global unicast, without Teredo and the documentation range.
             None => matches!(v6.segments(), [0x2000..=0x3fff, ..]) && !matches!(v6.segments(), [0x2001, 0 | 0xdb8, ..]),
@@ -95,12 +98,12 @@ fn kind_v6(address: Ipv6Addr) -> Option<&'static str> {
     } else if address == METADATA_V6 {
         Some("the address of a metadata service")
     } else {
-        inner(address).and_then(kind_v4)
+        embedded_v4(address).and_then(kind_v4)
     }
 }
 
 /// Returns the IPv4 address that an IPv6 address represents: mapped, compatible, translated (NAT64) or 6to4.
-fn inner(address: Ipv6Addr) -> Option<Ipv4Addr> {
+fn embedded_v4(address: Ipv6Addr) -> Option<Ipv4Addr> {
     let s = address.segments();
     let v4 = |a: u16, b: u16| Some(Ipv4Addr::from((u32::from(a) << 16) | u32::from(b)));
     match s {
@@ -140,12 +143,12 @@ mod tests {
             "2002:a9fe:102::1",
             "::ffff:0:127.0.0.1",
         ] {
-            assert!(judge(bad.parse().unwrap(), &[]).is_err(), "{bad}");
+            assert!(check_address(bad.parse().unwrap(), &[]).is_err(), "{bad}");
         }
         for good in
             ["10.0.0.1", "192.168.1.1", "8.8.8.8", "fd00::1", "2001:db8::1", "64:ff9b::808:808", "2002:808:808::1"]
         {
-            assert_eq!(judge(good.parse().unwrap(), &[]), Ok(()), "{good}");
+            assert_eq!(check_address(good.parse().unwrap(), &[]), Ok(()), "{good}");
         }
     }
 
@@ -153,7 +156,7 @@ mod tests {
     fn tenants_reach_private_addresses_only_of_listed_servers() {
         let policy = ServerPolicy { listed: Some(["Mirror.invalid:443".to_owned()].into()), public_only: true };
         let allows = |url: &str, address: &str| {
-            judge_for_project(&Url::parse(url).unwrap(), address.parse().unwrap(), &policy).is_ok()
+            check_address_for_project(&Url::parse(url).unwrap(), address.parse().unwrap(), &policy).is_ok()
         };
         let v4 = ["10.0.0.1", "172.31.0.1", "192.168.1.1", "100.64.0.1", "198.19.0.1", "240.0.0.1", "127.0.0.1"];
         let v6 = ["::1", "fd00::1", "fec0::1", "::ffff:10.0.0.1", "64:ff9b::a00:1", "2002:c0a8:101::1"];
@@ -169,9 +172,9 @@ mod tests {
     #[test]
     fn the_operator_may_allow_networks() {
         let allowed = ["127.0.0.0/8".parse().unwrap(), "fe80::/10".parse().unwrap()];
-        assert_eq!(judge("127.0.0.1".parse().unwrap(), &allowed), Ok(()));
-        assert_eq!(judge("fe80::5".parse().unwrap(), &allowed), Ok(()));
-        assert!(judge("169.254.1.2".parse().unwrap(), &allowed).is_err());
-        assert!(judge("::ffff:127.0.0.1".parse().unwrap(), &allowed).is_err(), "only as it is written");
+        assert_eq!(check_address("127.0.0.1".parse().unwrap(), &allowed), Ok(()));
+        assert_eq!(check_address("fe80::5".parse().unwrap(), &allowed), Ok(()));
+        assert!(check_address("169.254.1.2".parse().unwrap(), &allowed).is_err());
+        assert!(check_address("::ffff:127.0.0.1".parse().unwrap(), &allowed).is_err(), "only as it is written");
     }
 }

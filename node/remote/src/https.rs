@@ -16,7 +16,7 @@ use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
 
 /// Bytes that are read from the socket at once. Without a buffer, rustls makes a system call for every 4 KiB.
-const READ: usize = 128 << 10;
+const READ_BUFFER_SIZE: usize = 128 << 10;
 
 /// Drives a connection; no data is sent or received unless this is polled.
 pub(crate) type Driver = http1::Connection<TokioIo<TlsStream<BufReader<TcpStream>>>, Body>;
@@ -55,7 +55,7 @@ pub(crate) async fn open_over(
     let connect = async {
         let tcp = connecting.await?;
         tcp.set_nodelay(true)?;
-        let stream = TlsConnector::from(tls).connect(name, BufReader::with_capacity(READ, tcp)).await?;
+        let stream = TlsConnector::from(tls).connect(name, BufReader::with_capacity(READ_BUFFER_SIZE, tcp)).await?;
         Ok(http1::handshake(TokioIo::new(stream)).await?)
     };
     tokio::time::timeout(deadline, connect).await.map_err(|_| Error::Late)?

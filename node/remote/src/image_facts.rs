@@ -1,9 +1,8 @@
-//! Converts the description of an image to the type of the ports.
+//! Converts the image store's description of an image to the type that the API's ports use.
 
 use basalt_port::image::ImageFacts;
 use basalt_storage::image::ImageInfo;
 
-/// Converts what the image store says of an image.
 pub fn facts(info: ImageInfo) -> ImageFacts {
     ImageFacts {
         fingerprint: info.fingerprint,

@@ -79,16 +79,16 @@ impl NodeRemotes {
     /// Returns access to the server of an image, if the project may use it.
     async fn access_to(&self, wanted: &RemoteImage) -> Result<ServerAccess, Error> {
         let url = Url::parse(&wanted.source.server)?;
-        guard::judge_server(&url, &wanted.policy).map_err(|why| Error::refused(&url, why))?;
+        guard::check_server(&url, &wanted.policy).map_err(|why| Error::refused(&url, why))?;
         self.access(&wanted.source.certificate, &wanted.policy).await
     }
 
-    /// Checks an address before anything is connected.
-    pub fn judge(&self, url: &Url) -> Result<(), PortError> {
+    /// Checks the host of a URL against the address rules, without connecting.
+    pub fn check_address(&self, url: &Url) -> Result<(), PortError> {
         let view = self.cluster.view();
         let allowed = cluster::IMAGES_REMOTE_ALLOWED_ADDRESSES.of(&view.config).unwrap_or_default();
         match url.host().parse() {
-            Ok(address) => Ok(guard::judge(address, &allowed).map_err(|why| Error::refused(url, why))?),
+            Ok(address) => Ok(guard::check_address(address, &allowed).map_err(|why| Error::refused(url, why))?),
             // A host name: its addresses are checked when it is resolved.
             Err(_) => Ok(()),
         }
@@ -125,7 +125,7 @@ impl NodeRemotes {
 #[async_trait]
 impl Remotes for NodeRemotes {
     fn check(&self, url: &str) -> Result<(), PortError> {
-        self.judge(&Url::parse(url)?)
+        self.check_address(&Url::parse(url)?)
     }
 
     async fn look(&self, wanted: &RemoteImage) -> Result<Offer, PortError> {
@@ -134,7 +134,7 @@ impl Remotes for NodeRemotes {
 
     async fn list(&self, server: &str, policy: &ServerPolicy) -> Result<Vec<ListedImage>, PortError> {
         let base = Url::parse(server)?;
-        guard::judge_server(&base, policy).map_err(|why| Error::refused(&base, why))?;
+        guard::check_server(&base, policy).map_err(|why| Error::refused(&base, why))?;
         let access = self.access("", policy).await?;
         let products = simplestreams::products(&self.fetcher, &access, &base).await?;
         Ok(simplestreams::list(&products, &base, &self.architectures(), basalt_storage::image::squashfs_readable()))

@@ -12,7 +12,7 @@ use crate::fetch::{Connection, ServerAccess};
 use crate::url::Url;
 
 /// How long a connection may have been idle: firewalls drop idle ones without notice.
-const IDLE: Duration = Duration::from_secs(15);
+const MAX_IDLE_TIME: Duration = Duration::from_secs(15);
 
 /// Idle connections, at most as many as there were concurrent requests. Dropping the pool closes them.
 #[derive(Debug, Default)]
@@ -39,7 +39,8 @@ impl ConnectionPool {
         // If one connection is broken, the others probably are, too.
         let (status, mut answer) = connection.request(url, request).await.inspect_err(|_| self.idle().clear())?;
         let body = answer.read_to_end(limit).await?;
-        // After an error, the server may not have read all of the request, and a retry may reach a better one.
+        // After an error status, the server may not have read the whole request, and a new connection may reach a
+        // healthier backend.
         if status.is_success() {
             self.idle().push((Instant::now(), answer.connection));
         }
@@ -49,7 +50,7 @@ impl ConnectionPool {
     async fn take(&self) -> Option<Connection> {
         loop {
             let (since, mut connection) = self.idle().pop()?;
-            if since.elapsed() < IDLE && connection.is_ready().await {
+            if since.elapsed() < MAX_IDLE_TIME && connection.is_ready().await {
                 return Some(connection);
             }
         }

@@ -1,7 +1,7 @@
 //! The HTTP proxy between this node and image servers (`core.proxy_https`), and the hosts that are reached without it.
 //!
-//! The proxy gets the names of servers, as it may allow some by name, and resolves them itself. Names that this node
-//! can resolve, too, are checked here as without a proxy; the rest is for the proxy to judge.
+//! The proxy receives server names, since it may allow servers by name, and resolves them itself. Names that this node
+//! can also resolve are checked here as without a proxy; the proxy must check the others.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -25,7 +25,7 @@ const MAX_ANSWER: usize = 16 * 1024;
 #[derive(Debug, Clone, Default)]
 pub struct Proxies {
     proxy: Option<Proxy>,
-    /// Names, domains, addresses and networks that do not need it.
+    /// Names, domains, addresses and networks that are reached directly.
     ignored: Vec<String>,
 }
 
@@ -41,13 +41,16 @@ impl Proxies {
     pub(super) fn for_host(&self, host: &str) -> Option<&Proxy> {
         let address = host.parse::<IpAddr>().ok();
         let local = host == "localhost" || address.is_some_and(|address| address.is_loopback());
-        self.proxy.as_ref().filter(|_| !local && !self.ignored.iter().any(|ignored| is_in(host, address, ignored)))
+        if local || self.ignored.iter().any(|ignored| matches_entry(host, address, ignored)) {
+            return None;
+        }
+        self.proxy.as_ref()
     }
 }
 
-/// Whether a host is meant by an entry of `core.proxy_ignore_hosts`. As in `NO_PROXY`, a domain includes all names in
-/// it.
-fn is_in(host: &str, address: Option<IpAddr>, ignored: &str) -> bool {
+/// Whether a host matches an entry of `core.proxy_ignore_hosts`. As in `NO_PROXY`, a domain includes all its
+/// subdomains.
+fn matches_entry(host: &str, address: Option<IpAddr>, ignored: &str) -> bool {
     if ignored == "*" || ignored == host {
         return true;
     }
@@ -60,7 +63,7 @@ fn is_in(host: &str, address: Option<IpAddr>, ignored: &str) -> bool {
     }
 }
 
-/// Has the proxy connect to the server of `url`.
+/// Opens a tunnel through the proxy to the server of `url`.
 pub(super) async fn connect(proxy: &Proxy, url: &Url) -> io::Result<TcpStream> {
     let stream = TcpStream::connect((proxy.host.as_str(), proxy.port)).await;
     let mut stream = stream.map_err(|error| io::Error::other(format!("cannot connect to the proxy: {error}")))?;
@@ -71,7 +74,7 @@ pub(super) async fn connect(proxy: &Proxy, url: &Url) -> io::Result<TcpStream> {
     let login = login.unwrap_or_default();
     stream.write_all(format!("CONNECT {server} HTTP/1.1\r\nHost: {server}\r\n{login}\r\n").as_bytes()).await?;
     let mut answer = Vec::new();
-    // The server says nothing before the handshake, so none of its bytes are read here.
+    // The server sends nothing before the TLS handshake, so none of its bytes are consumed here.
     while !answer.windows(4).any(|end| end == b"\r\n\r\n") {
         if answer.len() > MAX_ANSWER || stream.read_buf(&mut answer).await? == 0 {
             return Err(io::Error::other("the proxy's response is not valid HTTP"));

@@ -21,8 +21,8 @@ use crate::server::{escaped, query};
 use crate::url::Url;
 
 /// Time limit for the other server to check the image.
-const CHECKING: Duration = Duration::from_secs(1800);
-const LARGEST: usize = 4 << 20;
+const VERIFICATION_TIMEOUT: Duration = Duration::from_secs(1800);
+const MAX_RESPONSE_SIZE: usize = 4 << 20;
 
 pub(super) async fn send(
     fetcher: &Fetcher,
@@ -58,9 +58,9 @@ pub(super) async fn send(
     let secret = operation.metadata.as_ref().and_then(|m| m.get("secret")).and_then(|s| s.as_str());
     let secret = escaped(secret.unwrap_or(&target.secret));
     let wait = base.below(&format!("1.0/operations/{}/wait?secret={secret}", escaped(&operation.id)))?;
-    let asked = async { fetcher.wait(access, &wait).await?.json::<Envelope<Operation>>(LARGEST).await };
+    let asked = async { fetcher.wait(access, &wait).await?.json::<Envelope<Operation>>(MAX_RESPONSE_SIZE).await };
     let late = |_| Error::unreachable(&wait, "it did not confirm the image in time");
-    let ended = tokio::time::timeout(CHECKING, asked).await.map_err(late)??;
+    let ended = tokio::time::timeout(VERIFICATION_TIMEOUT, asked).await.map_err(late)??;
     match ended.metadata {
         Some(operation) if operation.status_code == 200 => Ok(()),
         Some(operation) => Err(Error::broken(&base, operation.err)),
@@ -70,7 +70,7 @@ pub(super) async fn send(
 
 async fn operation(status: StatusCode, answer: Answer) -> Result<Operation, Error> {
     let url = answer.url.clone();
-    let envelope: Envelope<Operation> = answer.json(LARGEST).await?;
+    let envelope: Envelope<Operation> = answer.json(MAX_RESPONSE_SIZE).await?;
     match envelope.metadata {
         Some(operation) if status == StatusCode::ACCEPTED => Ok(operation),
         Some(_) | None => Err(Error::broken(&url, format!("answered {status}: {}", envelope.error))),

@@ -1,4 +1,4 @@
-//! The port [`Https`], with the authorities, the proxy and the address checks of image servers.
+//! Implements the [`Https`] port with the same certificate authorities, proxy and address checks as for image servers.
 
 use std::time::Duration;
 
@@ -17,18 +17,18 @@ use crate::url::Url;
 /// Time limit from resolving the name to the end of the body.
 const TIMEOUT: Duration = Duration::from_secs(10);
 /// Size limit of a response's body.
-const LARGEST: usize = 1 << 20;
-const AGENT: HeaderValue = HeaderValue::from_static(concat!("basalt/", env!("CARGO_PKG_VERSION")));
+const MAX_RESPONSE_SIZE: usize = 1 << 20;
+const CLIENT_NAME: HeaderValue = HeaderValue::from_static(concat!("basalt/", env!("CARGO_PKG_VERSION")));
 
 #[async_trait]
 impl Https for NodeRemotes {
     async fn send(&self, mut request: Request<Vec<u8>>) -> Result<Response<Vec<u8>>, PortError> {
         let url = Url::parse(&request.uri().to_string())?;
-        request.headers_mut().entry(USER_AGENT).or_insert(AGENT);
+        request.headers_mut().entry(USER_AGENT).or_insert(CLIENT_NAME);
         let exchange = async {
             let access = self.access("", &ServerPolicy::default()).await?;
             let (status, mut answer) = self.fetcher.once(&access, &url, request.map(Body::from)).await?;
-            let mut response = Response::new(answer.read_to_end(LARGEST).await?);
+            let mut response = Response::new(answer.read_to_end(MAX_RESPONSE_SIZE).await?);
             *response.status_mut() = status;
             *response.headers_mut() = answer.headers;
             Ok(response)

@@ -12,7 +12,7 @@ use crate::fetch::{Fetcher, ServerAccess};
 use crate::url::Url;
 
 /// Maximum size of an image's description, in bytes.
-const LARGEST: usize = 4 << 20;
+const MAX_RESPONSE_SIZE: usize = 4 << 20;
 
 /// Builds the query part of a URL; empty values are omitted.
 pub fn query(words: &[(&str, &str)]) -> String {
@@ -35,7 +35,7 @@ pub(super) async fn look(
         // Try an alias first; if there is none, the name may be the prefix of a fingerprint.
         Err(_) => {
             let path = format!("1.0/images/aliases/{}{}", escaped(name), query(&[("project", project)]));
-            match ask::<Alias>(fetcher, access, &base.below(&path)?).await {
+            match get_metadata::<Alias>(fetcher, access, &base.below(&path)?).await {
                 Ok(alias) => alias.target,
                 Err(Error::Missing(_)) => name.clone(),
                 Err(other) => return Err(other),
@@ -44,7 +44,9 @@ pub(super) async fn look(
     };
     let query = query(&[("secret", &wanted.secret), ("project", project)]);
     let image =
-        match ask::<Image>(fetcher, access, &base.below(&format!("1.0/images/{}{query}", escaped(&target)))?).await {
+        match get_metadata::<Image>(fetcher, access, &base.below(&format!("1.0/images/{}{query}", escaped(&target)))?)
+            .await
+        {
             Err(Error::Missing(_)) => return Err(none()),
             other => other?,
         };
@@ -69,8 +71,12 @@ pub(super) async fn look(
     })
 }
 
-async fn ask<T: serde::de::DeserializeOwned>(fetcher: &Fetcher, access: &ServerAccess, url: &Url) -> Result<T, Error> {
-    let answer: Envelope<T> = fetcher.get(access, url, &HeaderMap::new()).await?.json(LARGEST).await?;
+async fn get_metadata<T: serde::de::DeserializeOwned>(
+    fetcher: &Fetcher,
+    access: &ServerAccess,
+    url: &Url,
+) -> Result<T, Error> {
+    let answer: Envelope<T> = fetcher.get(access, url, &HeaderMap::new()).await?.json(MAX_RESPONSE_SIZE).await?;
     answer.metadata.ok_or_else(|| Error::broken(url, "answers without metadata"))
 }
 

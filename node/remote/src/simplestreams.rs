@@ -17,9 +17,9 @@ use crate::fetch::{Fetcher, ServerAccess};
 use crate::url::Url;
 
 /// Maximum size of the index and of each product file, in bytes. Those of the large public servers are a tenth of this.
-const LARGEST: usize = 64 << 20;
+const MAX_CATALOG_SIZE: usize = 64 << 20;
 /// Maximum number of product files read from one index.
-const FILES: usize = 16;
+const MAX_PRODUCT_FILES: usize = 16;
 /// Minimum length of a fingerprint's prefix; shorter names are never treated as one.
 const SHORTEST_PREFIX: usize = 8;
 
@@ -40,7 +40,7 @@ pub(super) async fn products(fetcher: &Fetcher, access: &ServerAccess, base: &Ur
     let index: Index = json(fetcher, access, &base.below("streams/v1/index.json")?).await?;
     let files = index.index.into_values().filter(|entry| entry.datatype == "image-downloads");
     let mut products = Vec::new();
-    for entry in files.take(FILES) {
+    for entry in files.take(MAX_PRODUCT_FILES) {
         let file: Products = json(fetcher, access, &base.below(&entry.path)?).await?;
         products.extend(file.products.into_values());
     }
@@ -84,7 +84,7 @@ fn build_date(serial: &str) -> Option<Timestamp> {
 
 async fn json<T: serde::de::DeserializeOwned>(fetcher: &Fetcher, access: &ServerAccess, url: &Url) -> Result<T, Error> {
     match fetcher.get(access, url, &HeaderMap::new()).await {
-        Ok(answer) => answer.json(LARGEST).await,
+        Ok(answer) => answer.json(MAX_CATALOG_SIZE).await,
         Err(Error::Missing(url)) => {
             Err(Error::Broken { url, why: "is missing: this is not a simplestreams server".into() })
         }
@@ -125,7 +125,7 @@ pub(super) struct Product {
     label: String,
     support_eol: String,
     requirements: Requirements,
-    /// Servers for one kind of client name it in the key.
+    /// Some servers prefix the key with the name of their client.
     incus_requirements: Requirements,
     lxd_requirements: Requirements,
     versions: BTreeMap<String, Version>,
@@ -177,7 +177,7 @@ pub(super) fn find(products: &[Product], base: &Url, query: &Query<'_>) -> Resul
     let mut named = false;
     for architecture in query.architectures {
         for product in products.iter().filter(|p| kernel_name(&p.arch) == *architecture) {
-            if !product.is_called(query.name) {
+            if !product.has_alias(query.name) {
                 continue;
             }
             named = true;
@@ -219,7 +219,7 @@ fn by_fingerprint(products: &[Product], base: &Url, query: &Query<'_>) -> Option
 
 impl Product {
     /// Whether `name` is one of the product's aliases, with or without the architecture appended.
-    fn is_called(&self, name: &str) -> bool {
+    fn has_alias(&self, name: &str) -> bool {
         let plain =
             [&self.arch, kernel_name(&self.arch)].iter().find_map(|arch| name.strip_suffix(*arch)?.strip_suffix('/'));
         self.aliases.split(',').map(str::trim).any(|alias| !alias.is_empty() && (alias == name || Some(alias) == plain))
@@ -268,7 +268,7 @@ impl Product {
             ("version", &self.version),
         ];
         let pairs = pairs.into_iter().map(|(key, value)| (key.to_owned(), value.to_owned()));
-        // The most specific one comes last, and wins.
+        // The most specific requirements come last, and override the others.
         let items = build.root.into_iter().chain([build.metadata]).map(|item| &item.requirements);
         let requirements =
             [&self.lxd_requirements, &self.incus_requirements, &self.requirements].into_iter().chain(items);

@@ -5,7 +5,7 @@ use std::fmt;
 use crate::error::Error;
 
 /// Maximum length of a URL in bytes.
-const LONGEST: usize = 4096;
+const MAX_LENGTH: usize = 4096;
 
 /// A parsed `https` URL.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -27,7 +27,7 @@ impl fmt::Display for Url {
 impl Url {
     pub fn parse(text: &str) -> Result<Self, Error> {
         let bad = |why: &str| Error::Refused { url: text.chars().take(200).collect(), why: why.to_owned() };
-        if text.len() > LONGEST {
+        if text.len() > MAX_LENGTH {
             return Err(bad("is too long"));
         }
         let uri: http::Uri = text.parse().map_err(|_| bad("is not a URL such as https://HOST/PATH"))?;
@@ -123,7 +123,7 @@ fn without_dots(path: &str) -> String {
                 if part == ".." {
                     kept.pop();
                 }
-                // What is left is a directory.
+                // A trailing `.` or `..` names a directory, so the path ends with a slash.
                 kept.extend(parts.peek().is_none().then_some(""));
             }
             part => kept.push(part),

@@ -19,7 +19,7 @@ impl Backoff {
         Self::with_rng(min, max, rand::make_rng())
     }
 
-    /// The same with a chosen seed: for simulations that must replay.
+    /// Like [`Backoff::new`], with a fixed seed for reproducible simulations.
     pub fn seeded(min: Duration, max: Duration, seed: u64) -> Self {
         Self::with_rng(min, max, SmallRng::seed_from_u64(seed))
     }

@@ -104,7 +104,7 @@ impl Invocation {
 
 impl fmt::Display for Invocation {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&line(&self.program, &self.args))
+        f.write_str(&command_line(&self.program, &self.args))
     }
 }
 
@@ -129,24 +129,14 @@ impl CommandOutput {
 pub enum ExecError {
     /// The program is not installed.
     #[error("program {program} not found")]
-    NotFound {
-        /// The program.
-        program: String,
-    },
+    NotFound { program: String },
     /// The program could not be started.
     #[error("cannot start {program}")]
-    Spawn {
-        /// The program.
-        program: String,
-        /// The system's reason.
-        source: io::Error,
-    },
+    Spawn { program: String, source: io::Error },
     /// The program ran and failed.
-    #[error("`{}` failed ({status}): {}", line(.program, .args), .stderr.trim())]
+    #[error("`{}` failed ({status}): {}", command_line(.program, .args), .stderr.trim())]
     Failed {
-        /// The program.
         program: String,
-        /// Its arguments.
         args: Vec<String>,
         /// How it ended.
         status: ExitStatus,
@@ -154,23 +144,16 @@ pub enum ExecError {
         stderr: String,
     },
     /// The program did not end in time, and was killed.
-    #[error("`{}` did not end within {after:?}", line(.program, .args))]
+    #[error("`{}` did not end within {after:?}", command_line(.program, .args))]
     Deadline {
-        /// The program.
         program: String,
-        /// Its arguments.
         args: Vec<String>,
         /// The deadline.
         after: Duration,
     },
     /// Communication with the program failed.
     #[error("cannot communicate with {program}")]
-    Io {
-        /// The program.
-        program: String,
-        /// The system's reason.
-        source: io::Error,
-    },
+    Io { program: String, source: io::Error },
 }
 
 impl ExecError {
@@ -192,7 +175,7 @@ impl ExecError {
 }
 
 /// The command line for display: arguments with spaces are quoted. Never parsed, never run.
-fn line(program: &str, args: &[String]) -> String {
+fn command_line(program: &str, args: &[String]) -> String {
     let mut text = program.to_owned();
     for arg in args {
         text.push(' ');
@@ -235,7 +218,7 @@ impl Streaming {
     pub async fn wait(self) -> Result<(), ExecError> {
         let Self { stdin, stdout, end } = self;
         drop((stdin, stdout));
-        ended(end).await
+        join_command(end).await
     }
 }
 
@@ -264,11 +247,11 @@ impl Attached {
 
     /// Waits for the command to end, with any exit status. Dropping this future kills the child's process group.
     pub async fn wait(self) -> Result<ExitStatus, ExecError> {
-        ended(self.end).await
+        join_command(self.end).await
     }
 }
 
-async fn ended<T: 'static>(task: Task<Result<T, ExecError>>) -> Result<T, ExecError> {
+async fn join_command<T: 'static>(task: Task<Result<T, ExecError>>) -> Result<T, ExecError> {
     task.join().await.unwrap_or_else(|panicked| {
         Err(ExecError::Io { program: panicked.name.to_owned(), source: io::Error::other(panicked) })
     })

@@ -9,12 +9,12 @@ use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncReadExt};
 use tokio::sync::mpsc;
 
-const CHUNK: usize = 256 << 10;
-const DEPTH: usize = 8;
-/// A sender that is silent for so long is gone.
-const SILENCE: Duration = Duration::from_secs(300);
+const CHUNK_SIZE: usize = 256 << 10;
+const CHANNEL_CAPACITY: usize = 8;
+/// A sender that sends nothing for this long is considered lost.
+const IDLE_TIMEOUT: Duration = Duration::from_secs(300);
 
-/// An empty chunk is the end.
+/// A piece of the stream. An empty chunk marks the end.
 pub type Chunk = io::Result<Vec<u8>>;
 
 /// The blocking end of a stream.
@@ -29,15 +29,16 @@ pub struct Feed {
 }
 
 pub fn feed() -> (mpsc::Sender<Chunk>, Feed) {
-    let (sender, chunks) = mpsc::channel(DEPTH);
+    let (sender, chunks) = mpsc::channel(CHANNEL_CAPACITY);
     (sender, Feed { chunks, chunk: Vec::new(), at: 0, ended: false, received: Arc::default() })
 }
 
 impl Read for Feed {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         if self.at == self.chunk.len() && !self.ended {
-            let next = self.chunks.blocking_recv().unwrap_or_else(|| Err(bad("the transfer was aborted")));
-            (self.chunk, self.at) = (next?, 0);
+            let next = self.chunks.blocking_recv().unwrap_or_else(|| Err(sender_error("the transfer was aborted")));
+            self.chunk = next?;
+            self.at = 0;
             self.ended = self.chunk.is_empty();
             self.received.fetch_add(self.chunk.len() as u64, Ordering::Relaxed);
         }
@@ -53,24 +54,24 @@ impl Read for Feed {
 pub async fn pump(
     input: &mut (dyn AsyncRead + Send + Unpin),
     to: &mpsc::Sender<Chunk>,
-    mut passed: impl FnMut(u64),
+    mut on_progress: impl FnMut(u64),
 ) -> Infallible {
     while let Ok(space) = to.reserve().await {
-        let mut chunk = Vec::with_capacity(CHUNK);
-        let read = tokio::time::timeout(SILENCE, input.read_buf(&mut chunk)).await;
-        let read = read.unwrap_or_else(|_| Err(bad("the sender stopped sending data")));
-        let goes_on = matches!(read, Ok(1..));
-        passed(chunk.len() as u64);
+        let mut chunk = Vec::with_capacity(CHUNK_SIZE);
+        let read = tokio::time::timeout(IDLE_TIMEOUT, input.read_buf(&mut chunk)).await;
+        let read = read.unwrap_or_else(|_| Err(sender_error("the sender stopped sending data")));
+        let has_more = matches!(read, Ok(1..));
+        on_progress(chunk.len() as u64);
         space.send(read.map(|_| chunk));
-        if !goes_on {
+        if !has_more {
             break;
         }
     }
     std::future::pending().await
 }
 
-/// An error without a code of the system: the sender is at fault, not this host.
-fn bad(why: &str) -> io::Error {
+/// Returns an error without an OS error code, which shows that the sender is at fault, not this host.
+fn sender_error(why: &str) -> io::Error {
     io::Error::new(io::ErrorKind::UnexpectedEof, why)
 }
 

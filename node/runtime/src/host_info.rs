@@ -58,11 +58,11 @@ pub fn meminfo(key: &str) -> Option<u64> {
 
 /// Returns how many bytes of memory ZFS uses as a cache and gives back when they are needed; 0 without ZFS in the kernel.
 pub fn zfs_cache() -> u64 {
-    crate::fs::read_to_string("/proc/spl/kstat/zfs/arcstats").map_or(0, |text| spare(&text))
+    crate::fs::read_to_string("/proc/spl/kstat/zfs/arcstats").map_or(0, |text| reclaimable_arc_size(&text))
 }
 
-/// Returns what a cache with these figures can give back.
-fn spare(arcstats: &str) -> u64 {
+/// Returns the reclaimable size of the ZFS ARC in bytes: its size above its minimum.
+fn reclaimable_arc_size(arcstats: &str) -> u64 {
     let figure = |name: &str| -> Option<u64> {
         let line = arcstats.lines().find(|line| line.split_whitespace().next() == Some(name))?;
         line.split_whitespace().nth(2)?.parse().ok()
@@ -91,6 +91,6 @@ mod tests {
         let text = "13 1 0x01 147 39984 4102 905\nname                            type data\n\
                     c                               4    900\nc_min                           4    200\n\
                     size                            4    700\nhdr_size                        4    5\n";
-        assert_eq!((spare(text), spare("")), (500, 0));
+        assert_eq!((reclaimable_arc_size(text), reclaimable_arc_size("")), (500, 0));
     }
 }

@@ -8,32 +8,27 @@ use tokio::signal::unix::{SignalKind, signal};
 
 /// Closes all files but the standard streams. They would reach every program that this one starts, also those in guests.
 /// Call it while this program has no other threads, and has opened nothing itself.
-///
-/// # Errors
-/// The open files cannot be listed.
 pub fn close() -> io::Result<()> {
     let number = |file: io::Result<DirEntry>| Ok(file?.file_name().to_string_lossy().parse::<RawFd>().ok());
     let open = std::fs::read_dir("/proc/self/fd")?.map(number).collect::<io::Result<Vec<_>>>()?;
     for file in open.into_iter().flatten().filter(|file| *file > 2) {
-        // The list names itself, too, and that is closed already.
+        // The list includes the descriptor of the directory listing itself, which is already closed.
         let _ = nix::unistd::close(file);
     }
     Ok(())
 }
 
-/// Gives each ignored signal, such as SIGHUP under `nohup`, a handler that does nothing. Unlike a handler, being ignored is
-/// inherited by every program that this one starts, and the init of a guest could then miss its signal to shut down. Call it
-/// within a runtime.
-///
-/// # Errors
-/// The ignored signals cannot be listed.
+/// Installs an empty handler for each ignored signal, such as SIGHUP under `nohup`. Child processes inherit ignored
+/// signals, but not handlers, and the init of a guest could otherwise miss its signal to shut down. Must be called
+/// within a tokio runtime.
 pub fn catch_ignored_signals() -> io::Result<()> {
     let status = crate::fs::read_to_string("/proc/self/status")?;
     let mask = status.lines().find_map(|line| line.strip_prefix("SigIgn:")).ok_or(io::ErrorKind::InvalidData)?;
     let ignored = u64::from_str_radix(mask.trim(), 16).map_err(io::Error::other)?;
     // Rust ignores SIGPIPE, and resets it for each child.
     for number in (1..=64).filter(|number| ignored >> (number - 1) & 1 == 1 && *number != nix::libc::SIGPIPE) {
-        // The handler outlives the stream. Some signals can have none, such as those that the C library reserves.
+        // The handler stays installed when the stream is dropped. Registration fails for signals that the C library
+        // reserves.
         let _ = signal(SignalKind::from_raw(number));
     }
     Ok(())

@@ -40,7 +40,8 @@ impl Shutdown {
         self.token.cancelled().await;
     }
 
-    /// A part that can be stopped alone, and that stops with its parent. Its guards count in the parent, too.
+    /// Returns a child shutdown, which can be cancelled alone and is cancelled with its parent. Its guards also count
+    /// in the parent.
     pub fn child(&self) -> Self {
         Self { token: self.token.child_token(), gate: Gate::new(), parent: Some(Box::new(self.clone())) }
     }

@@ -20,7 +20,7 @@ use instant_acme::{
 
 const POLLING: RetryPolicy = RetryPolicy::new().backoff(1.5).timeout(Duration::from_secs(120));
 
-/// The keys that an order depends on.
+/// The configuration that an order depends on.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Settings {
     pub(super) domain: String,
@@ -47,17 +47,17 @@ pub(super) async fn place(cluster: &dyn Cluster, https: Arc<dyn Https>, settings
     let contact = contact.as_deref();
     let new = NewAccount { contact: contact.as_slice(), terms_of_service_agreed: true, only_return_existing: false };
     let builder = Account::builder_with_http(Box::new(Client(https)));
-    let (account, _) = builder.create(&new, settings.directory.clone(), None).await.map_err(plain)?;
+    let (account, _) = builder.create(&new, settings.directory.clone(), None).await.map_err(without_sources)?;
     let names = [Identifier::Dns(settings.domain.clone())];
-    let mut order = account.new_order(&NewOrder::new(&names)).await.map_err(plain)?;
+    let mut order = account.new_order(&NewOrder::new(&names)).await.map_err(without_sources)?;
     answer(cluster, &mut order, settings).await?;
     let status = order.poll_ready(&POLLING).await;
     if !matches!(status, Ok(OrderStatus::Ready)) {
-        let why = refusal(&mut order).await.or(status.err().map(|error| error.to_string()));
+        let why = challenge_failure(&mut order).await.or(status.err().map(|error| error.to_string()));
         return Err(anyhow!("the authority could not validate the domain at port 443: {}", why.unwrap_or_default()));
     }
-    let key = order.finalize().await.map_err(plain)?;
-    let certificate = order.poll_certificate(&POLLING).await.map_err(plain)?;
+    let key = order.finalize().await.map_err(without_sources)?;
+    let certificate = order.poll_certificate(&POLLING).await.map_err(without_sources)?;
     basalt_api::serve::tls::web(&certificate, &key, None).context("the authority's certificate is unusable")?;
     // An administrator may have turned ACME off meanwhile, and uploaded a certificate.
     ensure!(Settings::of(&cluster.view().config).as_ref() == Some(settings), "the settings changed during the order");
@@ -69,19 +69,20 @@ pub(super) async fn place(cluster: &dyn Cluster, https: Arc<dyn Https>, settings
 /// Stores the answer to the challenge, and asks the authority to connect. The member that it reaches catches up first.
 async fn answer(cluster: &dyn Cluster, order: &mut Order, settings: &Settings) -> Result<()> {
     let mut authorizations = order.authorizations();
-    let mut authorization = authorizations.next().await.context("the order has no authorization")?.map_err(plain)?;
+    let mut authorization =
+        authorizations.next().await.context("the order has no authorization")?.map_err(without_sources)?;
     if authorization.status == AuthorizationStatus::Valid {
         return Ok(());
     }
     let mut challenge =
         authorization.challenge(ChallengeType::TlsAlpn01).context("the authority does not offer TLS-ALPN-01")?;
-    let answer = proof(settings, challenge.key_authorization().digest().as_ref())?;
+    let answer = challenge_certificate(settings, challenge.key_authorization().digest().as_ref())?;
     cluster.propose(Command::Cluster(ClusterCommand::SetAcmeChallenge(Some(answer)))).await?;
-    challenge.set_ready().await.map_err(plain)
+    challenge.set_ready().await.map_err(without_sources)
 }
 
 /// Returns the self-signed certificate that answers a challenge.
-fn proof(settings: &Settings, digest: &[u8]) -> Result<WebCertificate> {
+fn challenge_certificate(settings: &Settings, digest: &[u8]) -> Result<WebCertificate> {
     let key = rcgen::KeyPair::generate()?;
     let mut params = rcgen::CertificateParams::new([settings.domain.clone()])?;
     params.custom_extensions = vec![rcgen::CustomExtension::new_acme_identifier(digest)];
@@ -92,15 +93,15 @@ fn proof(settings: &Settings, digest: &[u8]) -> Result<WebCertificate> {
     })
 }
 
-/// Returns why the challenge has failed. The order itself need not say.
-async fn refusal(order: &mut Order) -> Option<String> {
+/// Returns why the challenge has failed. The order itself may carry no reason.
+async fn challenge_failure(order: &mut Order) -> Option<String> {
     let mut authorizations = order.authorizations();
     let mut authorization = authorizations.next().await?.ok()?;
     authorization.refresh().await.ok()?.challenges.iter().find_map(|challenge| challenge.error.clone()?.detail)
 }
 
-/// The library's messages already contain those of their sources.
-fn plain(error: Error) -> anyhow::Error {
+/// Converts an error without its source chain: the library's messages already include their sources.
+fn without_sources(error: Error) -> anyhow::Error {
     anyhow!("{error}")
 }
 

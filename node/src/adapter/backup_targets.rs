@@ -1,4 +1,4 @@
-//! Backup targets for the API, and the instances and volumes that are made of what they hold.
+//! Gives the API access to backup targets, and restores instances and volumes from them.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -25,8 +25,8 @@ use futures_util::{StreamExt, TryStreamExt, stream};
 
 use super::growth;
 
-/// Number of series that are looked at together.
-const AT_ONCE: usize = 8;
+/// Number of series that are read concurrently.
+const CONCURRENT_READS: usize = 8;
 /// Time for which the file index of a backup is kept after its last use.
 const BROWSER_TIMEOUT: Duration = Duration::from_secs(600);
 
@@ -40,8 +40,8 @@ pub struct NodeBackupTargets {
     pub incoming_volumes: Arc<IncomingVolumes>,
 }
 
-/// Administrators may read all of an error. The API hides it from restricted clients.
-fn reported(error: Error) -> PortError {
+/// Converts an error with its full text, for administrators. The API hides the text from restricted clients.
+fn to_port_error(error: Error) -> PortError {
     match error.kind() {
         ErrorKind::Host => PortError::Unavailable(chain(&error)),
         kind => of_kind(kind, chain(&error)),
@@ -62,19 +62,19 @@ async fn find(
     let (series, guid) = id.split_once('.').ok_or_else(missing)?;
     let series: VolumeId = series.parse().map_err(|_| missing())?;
     let guid: Guid = guid.parse().map_err(|_| missing())?;
-    let backup_target = backup_targets.open(backup_target).await.map_err(reported)?;
-    let saved = backup_target.saved(series).await.map_err(reported)?.into_iter().find(|saved| saved.guid == guid);
+    let backup_target = backup_targets.open(backup_target).await.map_err(to_port_error)?;
+    let saved = backup_target.saved(series).await.map_err(to_port_error)?.into_iter().find(|saved| saved.guid == guid);
     Ok((backup_target, series, saved.ok_or_else(missing)?))
 }
 
-/// Returns what a backup is of.
+/// Reads the index that describes the instance or volume of a backup.
 async fn index(backup_target: &Repository, series: VolumeId, saved: &Saved) -> Result<Index, Error> {
     let subject = backup_target.manifest(series, saved).await?.subject;
     let invalid = |error: serde_json::Error| Error::Invalid { what: "the backup".into(), why: error.to_string() };
     serde_json::from_value(subject).map_err(invalid)
 }
 
-async fn look(backup_target: &Repository, series: VolumeId) -> Result<Option<StoredSeries>, Error> {
+async fn read_series(backup_target: &Repository, series: VolumeId) -> Result<Option<StoredSeries>, Error> {
     let all = backup_target.saved(series).await?;
     if all.is_empty() {
         return Ok(None);
@@ -82,7 +82,7 @@ async fn look(backup_target: &Repository, series: VolumeId) -> Result<Option<Sto
     let mut found = Index { name: series.to_string(), ..Index::default() };
     for saved in all.iter().rev() {
         match index(backup_target, series, saved).await {
-            // One that is damaged must not hide the others. Whoever tries it learns why.
+            // A damaged manifest must not hide the other backups. The error is reported when that backup is used.
             Err(error) if error.kind() == ErrorKind::Invalid => {}
             read => {
                 found = read?;
@@ -125,14 +125,14 @@ fn grouped(all: impl Iterator<Item = StoredSeries>) -> Vec<StoredSeries> {
 #[async_trait]
 impl Port for NodeBackupTargets {
     async fn begin(&self, backup_target: &model::BackupTarget) -> Result<(), PortError> {
-        self.backup_targets.begin(backup_target).await.map(drop).map_err(reported)
+        self.backup_targets.begin(backup_target).await.map(drop).map_err(to_port_error)
     }
 
     async fn list(&self, backup_target: &BackupTargetName) -> Result<Vec<StoredSeries>, PortError> {
-        let backup_target = self.backup_targets.open(backup_target).await.map_err(reported)?;
-        let all = backup_target.series().await.map_err(reported)?;
-        let found = stream::iter(all).map(|series| look(&backup_target, series)).buffered(AT_ONCE);
-        let found: Vec<Option<StoredSeries>> = found.try_collect().await.map_err(reported)?;
+        let backup_target = self.backup_targets.open(backup_target).await.map_err(to_port_error)?;
+        let all = backup_target.series().await.map_err(to_port_error)?;
+        let found = stream::iter(all).map(|series| read_series(&backup_target, series)).buffered(CONCURRENT_READS);
+        let found: Vec<Option<StoredSeries>> = found.try_collect().await.map_err(to_port_error)?;
         Ok(grouped(found.into_iter().flatten()))
     }
 
@@ -144,13 +144,13 @@ impl Port for NodeBackupTargets {
     ) -> Result<Box<dyn BackupFile>, PortError> {
         let origin = (Arc::clone(&self.backup_targets), backup_target.clone());
         let (backup_target, series, saved) = find(&self.backup_targets, backup_target, id).await?;
-        let index = index(&backup_target, series, &saved).await.map_err(reported)?;
+        let index = index(&backup_target, series, &saved).await.map_err(to_port_error)?;
         let volumes: Vec<VolumeId> =
             index.volumes.iter().filter_map(|volume| volume.id.split_once('.')?.0.parse().ok()).collect();
-        backup_target.check_group(series, saved.guid, &volumes).await.map_err(reported)?;
+        backup_target.check_group(series, saved.guid, &volumes).await.map_err(to_port_error)?;
         let pools = Arc::clone(&self.pools);
         let incoming_volumes = Arc::clone(&self.incoming_volumes);
-        Ok(Box::new(Opened {
+        Ok(Box::new(OpenedBackup {
             index,
             content: Content { backup_target, series, guid: saved.guid, check, pools, origin },
             incoming_volumes,
@@ -160,7 +160,7 @@ impl Port for NodeBackupTargets {
     async fn file(&self, backup_target: &BackupTargetName, id: &str, path: &Path) -> Result<StoredFile, FileError> {
         let open = async {
             let (repository, series, saved) = find(&self.backup_targets, backup_target, id).await?;
-            let index = index(&repository, series, &saved).await.map_err(reported)?;
+            let index = index(&repository, series, &saved).await.map_err(to_port_error)?;
             Ok::<_, PortError>(Arc::new(Browser::new(repository, Mount::all((series, saved.guid), &index))))
         };
         self.browsers.get((backup_target.clone(), id.to_owned()), BROWSER_TIMEOUT, open).await?.open(path).await
@@ -173,32 +173,32 @@ impl Port for NodeBackupTargets {
                 "this volume is part of the backup of an instance: delete that one".into(),
             ));
         }
-        backup_target.remove(series, saved.guid).await.map_err(reported)?;
+        backup_target.remove(series, saved.guid).await.map_err(to_port_error)?;
         self.backup_targets.request_check(name, series).await;
         let view = self.backup_targets.cluster.view();
         let running: Vec<Guid> = view.series.values().filter_map(|known| known.current.map(Guid::from)).collect();
         // Ids begin with the time. Older orphans may have been kept as bases of this backup.
-        let is_over = |guid: Guid| guid <= saved.guid && !running.contains(&guid);
-        backup_target.remove_orphans(|found| belongs_to(found, series), is_over).await.map_err(reported)
+        let is_obsolete = |guid: Guid| guid <= saved.guid && !running.contains(&guid);
+        backup_target.remove_orphans(|found| belongs_to(found, series), is_obsolete).await.map_err(to_port_error)
     }
 }
 
 /// A backup whose manifest was read.
 #[derive(Debug)]
-struct Opened {
+struct OpenedBackup {
     index: Index,
     content: Content,
     incoming_volumes: Arc<IncomingVolumes>,
 }
 
-impl BackupFile for Opened {
+impl BackupFile for OpenedBackup {
     fn index(&self) -> &Index {
         &self.index
     }
 
     fn restore(self: Box<Self>, id: VolumeId, _: Vec<SnapshotId>, growth: Growth) -> Box<dyn IncomingVolume> {
-        let Opened { content, incoming_volumes, .. } = *self;
-        Box::new(Rest { id, content, growth, incoming_volumes })
+        let OpenedBackup { content, incoming_volumes, .. } = *self;
+        Box::new(PendingRestore { id, content, growth, incoming_volumes })
     }
 }
 
@@ -215,7 +215,7 @@ struct Content {
 }
 
 #[derive(Debug)]
-struct Rest {
+struct PendingRestore {
     id: VolumeId,
     content: Content,
     growth: Growth,
@@ -223,7 +223,7 @@ struct Rest {
 }
 
 #[async_trait]
-impl IncomingVolume for Rest {
+impl IncomingVolume for PendingRestore {
     async fn deliver(self: Box<Self>) -> Result<(), PortError> {
         let id = self.id;
         let incoming_volumes = Arc::clone(&self.incoming_volumes);
@@ -232,14 +232,14 @@ impl IncomingVolume for Rest {
 }
 
 #[async_trait]
-impl Fill for Rest {
+impl Fill for PendingRestore {
     async fn fill(self: Box<Self>, store: &Store, to: &NewVolume) -> Result<(), StepError> {
-        let Rest { content: Content { backup_target, series, guid, check, pools, origin }, growth, .. } = *self;
+        let PendingRestore { content: Content { backup_target, series, guid, check, pools, origin }, growth, .. } =
+            *self;
         let progress = Progress::new();
         let _shown = pools.transfers.show(to.id, &progress);
-        let restored = backup_target
-            .restore((series, guid), (store, &growth::widened(store, to, &growth)), check, &progress)
-            .await;
+        let restored =
+            backup_target.restore(series, guid, store, &growth::widened(store, to, &growth), check, &progress).await;
         if restored.is_err() {
             let (targets, name) = origin;
             targets.request_check(&name, series).await;

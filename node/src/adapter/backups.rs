@@ -29,9 +29,9 @@ use tokio::sync::{mpsc, oneshot};
 use self::enclosed::SharedFile;
 use super::growth;
 
-/// Pieces of a file that wait for its receiver.
-const DEPTH: usize = 4;
-/// What a volume is restored to, in errors.
+/// Number of chunks of a file that are buffered for its receiver.
+const QUEUE_DEPTH: usize = 4;
+/// How error messages name the destination of a restore.
 const PLACE: &str = "the storage pool";
 
 /// Access to backup files, through the pools and the agent.
@@ -54,11 +54,11 @@ impl Backups for NodeBackups {
         let parts = parts.map(|(name, id)| Part { point: Point::Snapshot(id), name: name.clone(), config: None });
         let parts: Vec<Part> = parts.chain([Part { point, name: String::new(), config }]).collect();
         let held = if backup.options.in_place {
-            self.sender.unused(id).await.map_err(refused)?
+            self.sender.lock_unused(id).await.map_err(refused)?
         } else {
             self.sender.pools.lock(id).read().await
         };
-        self.sender.stays(id).map_err(refused)?;
+        self.sender.check_not_moving(id).map_err(refused)?;
         let streams =
             if backup.options.optimized { Streams::measure(&store, id, &parts).await.map_err(error)? } else { None };
         index.optimized = streams.is_some();
@@ -71,19 +71,19 @@ impl Backups for NodeBackups {
             created_at: backup.created_at,
             compression: backup.options.compression,
         };
-        let (chunks, mut made) = mpsc::channel(DEPTH);
+        let (chunks, mut produced) = mpsc::channel(QUEUE_DEPTH);
         let (ended, end) = oneshot::channel();
         let enclosed = enclosed::pieces(Arc::new(self.clone()), enclosed);
         self.sender.supervisor.spawn("export backup", OnExit::Log, async move {
             let _held = held;
-            // Without a receiver, nobody needs to know.
+            // The send fails only if the client has gone.
             let _ = ended.send(file.write_enclosing(&store, chunks, &Progress::new(), enclosed).await);
         });
-        let Some(first) = made.recv().await else {
+        let Some(first) = produced.recv().await else {
             let failed = end.await.unwrap_or(Ok(())).map_err(error);
             return Err(failed.err().unwrap_or_else(|| PortError::Unavailable("this member is stopping".into())));
         };
-        let rest = stream::unfold(made, |mut made| async move { Some((made.recv().await?, made)) });
+        let rest = stream::unfold(produced, |mut produced| async move { Some((produced.recv().await?, produced)) });
         // Only an error indicates to the client that the file is incomplete.
         let end = stream::once(end).filter_map(move |end| async move {
             let why = match end {
@@ -100,20 +100,20 @@ impl Backups for NodeBackups {
     async fn open(&self, file: Box<dyn AsyncRead + Send + Unpin>) -> Result<Box<dyn BackupFile>, PortError> {
         let mut file = archive::BackupFile::open(file).await.map_err(error)?;
         let text = file.index().to_vec();
-        let (mut index, config) = parsed(text, index::read).await?;
+        let (mut index, config) = parse_in_background(text, index::read).await?;
         index.config = match config {
             Some(config) => config,
             None => {
                 let (rest, text) = file.config().await.map_err(error)?;
                 file = rest;
-                parsed(text, index::read_config).await?
+                parse_in_background(text, index::read_config).await?
             }
         };
         let subject = subject(&index.kind)?;
         index::check(&index)?;
         let (ids, of_snapshots) = owners::of(&index)?;
         let file = SharedFile::new(file);
-        Ok(Box::new(Opened {
+        Ok(Box::new(OpenedBackup {
             file,
             index,
             subject,
@@ -126,14 +126,17 @@ impl Backups for NodeBackups {
 }
 
 /// Parses a text off the async threads, as it may have megabytes.
-async fn parsed<T: Send + 'static>(text: Vec<u8>, parse: fn(&[u8]) -> Result<T, PortError>) -> Result<T, PortError> {
-    let parsed = spawn_blocking("read index of a backup", move || parse(&text)).await;
-    parsed.unwrap_or_else(|panicked| Err(PortError::Internal(panicked.to_string())))
+async fn parse_in_background<T: Send + 'static>(
+    text: Vec<u8>,
+    parse: fn(&[u8]) -> Result<T, PortError>,
+) -> Result<T, PortError> {
+    let result = spawn_blocking("read index of a backup", move || parse(&text)).await;
+    result.unwrap_or_else(|panicked| Err(PortError::Internal(panicked.to_string())))
 }
 
 fn subject(kind: &str) -> Result<Subject, PortError> {
     match kind {
-        // Old releases had nothing else.
+        // Backups of old LXD releases have no type, and are always containers.
         "" | "container" => Ok(Subject::Container),
         "virtual-machine" => Ok(Subject::Vm),
         index::CUSTOM => Ok(Subject::Volume),
@@ -143,9 +146,9 @@ fn subject(kind: &str) -> Result<Subject, PortError> {
     }
 }
 
-/// A file whose index is known.
+/// A backup file whose index has been read.
 #[derive(Debug)]
-struct Opened {
+struct OpenedBackup {
     file: SharedFile,
     index: Index,
     subject: Subject,
@@ -155,7 +158,7 @@ struct Opened {
     backups: NodeBackups,
 }
 
-impl BackupFile for Opened {
+impl BackupFile for OpenedBackup {
     fn index(&self) -> &Index {
         &self.index
     }
@@ -170,17 +173,17 @@ impl BackupFile for Opened {
     }
 
     fn restore(self: Box<Self>, id: VolumeId, snapshots: Vec<SnapshotId>, growth: Growth) -> Box<dyn IncomingVolume> {
-        let Opened { file, index, subject, ids, of_snapshots, progress, backups } = *self;
+        let OpenedBackup { file, index, subject, ids, of_snapshots, progress, backups } = *self;
         let states = index.snapshots.into_iter().zip(snapshots).zip(of_snapshots);
         let snapshots = states.map(|((name, id), ids)| Snapshot { name, id, ids }).collect();
         let contents = Contents { subject, snapshots, ids, backend: index.backend, largest_disk: None };
-        Box::new(Rest { id, file, contents, growth, progress, backups })
+        Box::new(PendingRestore { id, file, contents, growth, progress, backups })
     }
 }
 
 /// Content to restore into a volume.
 #[derive(Debug)]
-struct Rest {
+struct PendingRestore {
     id: VolumeId,
     file: SharedFile,
     contents: Contents,
@@ -190,7 +193,7 @@ struct Rest {
 }
 
 #[async_trait]
-impl IncomingVolume for Rest {
+impl IncomingVolume for PendingRestore {
     async fn deliver(self: Box<Self>) -> Result<(), PortError> {
         let id = self.id;
         let incoming_volumes = Arc::clone(&self.backups.incoming_volumes);
@@ -199,12 +202,12 @@ impl IncomingVolume for Rest {
 }
 
 #[async_trait]
-impl Fill for Rest {
+impl Fill for PendingRestore {
     async fn fill(self: Box<Self>, store: &Store, to: &NewVolume) -> Result<(), StepError> {
-        let Rest { file, contents, growth, progress, backups, .. } = *self;
-        let contents = Contents { largest_disk: growth::most(to, &growth), ..contents };
+        let PendingRestore { file, contents, growth, progress, backups, .. } = *self;
+        let contents = Contents { largest_disk: growth::max_size(to, &growth), ..contents };
         let file = file.take().map_err(|why| StepError::Refused(why.to_string()))?;
-        let restored = file.restore((store, PLACE), &growth::widened(store, to, &growth), &contents, &progress).await;
+        let restored = file.restore(store, PLACE, &growth::widened(store, to, &growth), &contents, &progress).await;
         backups.sender.pools.transfers.note_losses(to.id, &progress);
         growth::fit(store, to, growth, restored).await
     }

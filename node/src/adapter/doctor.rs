@@ -16,8 +16,8 @@ use basalt_types::diagnosis::Finding;
 use basalt_types::doctor::{Checkup, ERROR, Link, NOTE, WARNING};
 use tokio::time::timeout;
 
-/// Bytes beyond the reserve below which the disk of the state directory is reported.
-const LOW: u64 = 1 << 30;
+/// The disk of the state directory is reported if it has less free space than this beyond its reserve.
+const LOW_SPACE_THRESHOLD: u64 = 1 << 30;
 
 /// Checks this host, its firewall and its keys for backups.
 #[derive(Debug)]
@@ -33,7 +33,7 @@ impl NodeDoctor {
         NodeDoctor { state_dir, networks: networks.clone(), backup_targets: backup_targets.clone() }
     }
 
-    /// Returns what keeps guests from their networks; `None` before the networks are set up.
+    /// Returns the problems that block guests from their networks; `None` before the networks are set up.
     async fn obstacles(&self) -> Option<Vec<Finding>> {
         let Ok(blocked) = timeout(DEADLINE, self.networks.blocked()).await else {
             let what = "the firewall has too many rules to check now";
@@ -70,7 +70,7 @@ impl NodeDoctor {
         let mut found = Vec::new();
         for target in view.backup_targets.values() {
             let Err(error) = self.backup_targets.check_files(target).await else { continue };
-            // Instances may still move here.
+            // Warn even if no instance here uses the target, because instances may move here.
             let severity = if view.backup_sources(me, &target.name).is_empty() { WARNING } else { ERROR };
             let what = format!("backups to {} cannot be made here: {}", target.name, chain(&error));
             let remedy = "copy the file from another member, with mode 0600: see scheduled-backups.md";
@@ -113,7 +113,7 @@ pub(crate) async fn examine_host(state_dir: &Path, facts: HostFacts, is_member: 
         tokio::join!(crate::host_checks::examine(host, &HostRunner), timeout(DEADLINE, reserve::spare(state_dir)));
     let (severity, state) = match spare {
         Ok(Ok(0)) => (ERROR, "is full, except for its reserve at most"),
-        Ok(Ok(spare)) if spare < LOW => (WARNING, "has less than 1GiB free beyond its reserve"),
+        Ok(Ok(spare)) if spare < LOW_SPACE_THRESHOLD => (WARNING, "has less than 1GiB free beyond its reserve"),
         // The directory does not exist before the first start.
         Ok(_) => return checkup,
         Err(_) => (ERROR, "does not respond"),

@@ -19,7 +19,7 @@ use basalt_port::files::{
 };
 use basalt_sftp::client::ServedFiles;
 
-use self::kept::{Kept, keeps};
+use self::kept::{CheckedFile, check_writable};
 use super::guests;
 
 /// Forwards each call to the implementation for volumes, or for the guest's kind.
@@ -50,12 +50,12 @@ impl AllFiles {
         }
     }
 
-    /// Like [`Self::of`], for a change.
+    /// Like [`Self::of`], but first checks that the tree may be modified.
     fn to_change(&self, tree: Tree, path: &Path) -> Result<&dyn Files, FileError> {
         if matches!(tree, Tree::Snapshot(..)) {
             return Err(FileError::ReadOnly);
         }
-        keeps(&*self.containers.cluster, tree)?;
+        check_writable(&*self.containers.cluster, tree)?;
         self.of(tree, path)
     }
 }
@@ -98,7 +98,7 @@ impl Files for AllFiles {
             return self.of(tree, path)?.open(tree, path, how).await;
         }
         let file = self.to_change(tree, path)?.open(tree, path, how).await?;
-        Ok(Arc::new(Kept { file, tree, cluster: Arc::clone(&self.containers.cluster) }))
+        Ok(Arc::new(CheckedFile { file, tree, cluster: Arc::clone(&self.containers.cluster) }))
     }
 
     async fn open_dir(&self, tree: Tree, path: &Path) -> Result<Box<dyn OpenDir>, FileError> {

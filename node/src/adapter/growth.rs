@@ -9,27 +9,30 @@ use basalt_step::StepError;
 use basalt_storage::volume::raised_size;
 use basalt_storage::{Accounting, Attached, Content, Error, ErrorKind, NewVolume, Store};
 
-/// Stands for no limit. Btrfs measures all that a volume holds only if it has one.
+/// Stands for no limit. Btrfs accounts for all of a volume's data only if the volume has a limit.
 const UNLIMITED: u64 = 1 << 50;
 
-/// Returns the size that a volume has to keep to. An ISO image has its own.
+/// Returns the size limit of a volume. An ISO image has none: its content determines its size.
 fn size(to: &NewVolume) -> Option<u64> {
     to.size.filter(|size| *size > 0 && to.content != Content::Iso)
 }
 
 /// Returns the largest size that the project allows for a volume.
-pub(super) fn most(to: &NewVolume, growth: &Growth) -> Option<u64> {
+pub(super) fn max_size(to: &NewVolume, growth: &Growth) -> Option<u64> {
     Some(size(to)?.saturating_add(growth.spare?))
 }
 
-fn is_fixed(store: &Store, to: &NewVolume) -> bool {
+fn has_fixed_size(store: &Store, to: &NewVolume) -> bool {
     to.content == Content::Files && store.volumes.formats_files()
 }
 
 /// Returns the volume to restore the content to. A disk gets the size that it was saved with.
 pub(super) fn widened(store: &Store, to: &NewVolume, growth: &Growth) -> NewVolume {
-    let Some(size) = size(to).filter(|_| !is_fixed(store, to)) else { return *to };
-    let size = (to.content == Content::Files).then(|| most(to, growth).unwrap_or(UNLIMITED.max(size)));
+    let Some(size) = size(to) else { return *to };
+    if has_fixed_size(store, to) {
+        return *to;
+    }
+    let size = (to.content == Content::Files).then(|| max_size(to, growth).unwrap_or(UNLIMITED.max(size)));
     NewVolume { size, accounting: Accounting { reserves: false, ..to.accounting }, ..*to }
 }
 
@@ -40,27 +43,27 @@ pub(super) async fn fit(
     growth: Growth,
     restored: Result<(), Error>,
 ) -> Result<(), StepError> {
-    let most = most(to, &growth);
-    restored.map_err(|error| match error.kind() == ErrorKind::NoSpace && is_fixed(store, to) {
+    let max_size = max_size(to, &growth);
+    restored.map_err(|error| match error.kind() == ErrorKind::NoSpace && has_fixed_size(store, to) {
         true => StepError::NoSpace(format!(
             "{error}; if the pool is not full, the files exceed their size, which shared storage does not raise: restore into \
              a local pool, raise size there, and move the result"
         )),
-        false => explained(error, most),
+        false => explain_error(error, max_size),
     })?;
     let Some(size) = size(to) else { return Ok(()) };
-    match resize(store, to, size, most.unwrap_or(u64::MAX)).await {
+    match resize(store, to, size, max_size.unwrap_or(u64::MAX)).await {
         Ok(None) => Ok(()),
         Ok(Some(raised)) => growth.raised.send(raised).map_err(|_| "the restore was cancelled".into()),
         Err(error) => {
             store.volumes.destroy(to.id).await?;
-            Err(explained(error, most))
+            Err(explain_error(error, max_size))
         }
     }
 }
 
-/// Returns the size that the volume has got, if that is larger than `size`.
-async fn resize(store: &Store, to: &NewVolume, size: u64, most: u64) -> Result<Option<u64>, Error> {
+/// Applies the size limit. Returns the raised size if the content does not fit into `size`.
+async fn resize(store: &Store, to: &NewVolume, size: u64, max_size: u64) -> Result<Option<u64>, Error> {
     match store.volumes.resize(to.id, Some(size), to.accounting).await {
         Err(error) if error.kind() == ErrorKind::Invalid => {}
         resized => return resized.map(|()| None),
@@ -69,18 +72,19 @@ async fn resize(store: &Store, to: &NewVolume, size: u64, most: u64) -> Result<O
         Some(Attached::Device { size, .. }) => size,
         Some(Attached::Directory(_)) | None => raised_size(store.volumes.usage(to.id).await?.max(size)),
     };
-    let raised = needed.min(most);
+    let raised = needed.min(max_size);
     store.volumes.resize(to.id, Some(raised), to.accounting).await?;
     Ok(Some(raised))
 }
 
 /// Names the project limit if it may be the cause. ZFS does not distinguish a limit from a full pool.
-fn explained(error: Error, most: Option<u64>) -> StepError {
+fn explain_error(error: Error, max_size: Option<u64>) -> StepError {
     let is_of_size = matches!(&error, Error::Invalid { what, .. } if what == "size");
-    match most.filter(|_| is_of_size || error.kind() == ErrorKind::NoSpace) {
-        None => error.into(),
-        Some(most) => StepError::Refused(format!(
-            "{error}; limits.disk of the project leaves {most} bytes for it: raise the limit, or wait for its other restores"
+    match max_size {
+        Some(max_size) if is_of_size || error.kind() == ErrorKind::NoSpace => StepError::Refused(format!(
+            "{error}; limits.disk of the project leaves {max_size} bytes for it: raise the limit, or wait for \
+             its other restores"
         )),
+        Some(_) | None => error.into(),
     }
 }

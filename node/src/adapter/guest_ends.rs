@@ -1,7 +1,7 @@
-//! Publishes the ends of guests that nobody has requested as lifecycle events.
+//! Publishes lifecycle events for guests that stop or are deleted without an API request.
 
 use basalt_agent::instance::end::{End, EndKind};
-use basalt_service::event::{EventHub, Happening};
+use basalt_service::event::{EventHub, LifecycleEvent};
 use tokio::sync::broadcast::Receiver;
 use tokio::sync::broadcast::error::RecvError;
 
@@ -9,7 +9,7 @@ use tokio::sync::broadcast::error::RecvError;
 pub async fn publish(mut ends: Receiver<End>, events: EventHub) {
     loop {
         match ends.recv().await {
-            Ok(end) => events.lifecycle(happening(end)),
+            Ok(end) => events.lifecycle(lifecycle_event(end)),
             Err(RecvError::Lagged(missed)) => {
                 tracing::warn!(missed, "too many guests have ended at once to report each")
             }
@@ -18,13 +18,13 @@ pub async fn publish(mut ends: Receiver<End>, events: EventHub) {
     }
 }
 
-fn happening(End { project, name, kind }: End) -> Happening {
+fn lifecycle_event(End { project, name, kind }: End) -> LifecycleEvent {
     let (action, reason) = match kind {
         EndKind::Shutdown => ("instance-shutdown", None),
         EndKind::Crash(why) => ("instance-crashed", Some(why)),
         EndKind::Deletion => ("instance-deleted", Some("ephemeral".to_owned())),
     };
-    Happening {
+    LifecycleEvent {
         action: action.into(),
         source: format!("/1.0/instances/{name}"),
         name: name.to_string(),
@@ -41,7 +41,7 @@ mod tests {
     #[test]
     fn a_crash_has_its_own_event() {
         let one = basalt_model::testing::instance("a");
-        let event = |kind| happening(End { project: one.project.clone(), name: one.name.clone(), kind });
+        let event = |kind| lifecycle_event(End { project: one.project.clone(), name: one.name.clone(), kind });
         let crashed = event(EndKind::Crash("panic".into()));
         assert_eq!([event(EndKind::Shutdown).action, crashed.action], ["instance-shutdown", "instance-crashed"]);
         assert_eq!(crashed.context["reason"], "panic");

@@ -46,15 +46,16 @@ impl NodeGuests {
 pub(super) fn error(error: Error) -> PortError {
     match error {
         Error::NotFound { .. } | Error::NotRunning { .. } => PortError::NotRunning,
-        // What the user asked for, or what the agent in the guest says, with paths of the guest.
+        // These messages are safe to show: they quote the user's request or the guest agent, with paths inside the
+        // guest.
         Error::Unsupported(_) | Error::NoAgent { .. } => PortError::Invalid(error.to_string()),
         Error::Epoch { .. } | Error::Timeout { .. } => PortError::Conflict(error.user_message()),
         Error::Host(_) | Error::Frozen { .. } | Error::Step { .. } => PortError::Internal(answer(error.user_message())),
     }
 }
 
-/// Says why there is no log: a member deletes it when the instance leaves.
-fn unlogged(why: Error) -> PortError {
+/// Explains a missing log: a member deletes the log when the instance leaves.
+fn log_error(why: Error) -> PortError {
     match why {
         Error::NotFound { .. } => PortError::Invalid(
             "There is no log: the instance has not run on its current member. `basalt info` and `basalt warning \
@@ -113,7 +114,7 @@ impl Guests for NodeGuests {
     }
 
     async fn console_log(&self, id: InstanceId) -> Result<Vec<u8>, PortError> {
-        self.access(id)?.console_log(id).await.map_err(unlogged)
+        self.access(id)?.console_log(id).await.map_err(log_error)
     }
 
     async fn clear_console_log(&self, id: InstanceId) -> Result<(), PortError> {
@@ -121,7 +122,7 @@ impl Guests for NodeGuests {
     }
 
     async fn engine_log(&self, id: InstanceId) -> Result<Vec<u8>, PortError> {
-        let log = self.access(id)?.engine_log(id).await.map_err(unlogged)?;
+        let log = self.access(id)?.engine_log(id).await.map_err(log_error)?;
         let view = self.cluster.view();
         let own = view.instances.get(&id).map(|instance| own_paths(&view, instance)).unwrap_or_default();
         Ok(plain(&String::from_utf8_lossy(&log), &own).into_bytes())
@@ -143,7 +144,7 @@ mod tests {
     #[test]
     fn a_missing_log_does_not_mean_that_the_instance_is_down() {
         let id = "00000000-0000-4000-8000-000000000001".parse().unwrap();
-        assert!(matches!(unlogged(Error::NotFound { id }), PortError::Invalid(why) if why.contains("no log")));
-        assert!(matches!(unlogged(Error::NotRunning { id }), PortError::NotRunning));
+        assert!(matches!(log_error(Error::NotFound { id }), PortError::Invalid(why) if why.contains("no log")));
+        assert!(matches!(log_error(Error::NotRunning { id }), PortError::NotRunning));
     }
 }

@@ -69,7 +69,7 @@ impl Images for NodeImages {
     }
 
     async fn keep(&self, image: &Image) -> Result<(), PortError> {
-        // In this order: a sweep may be under way.
+        // Protect the image before looking for its files: a sweep may be under way.
         self.image_cache.protect(image.fingerprint.clone(), &self.cluster.view());
         let files = self.files(image).await;
         files.map(drop).inspect_err(|_| self.image_cache.release(&image.fingerprint))

@@ -67,23 +67,23 @@ impl NodeMembership {
     }
 
     /// Waits until the leader has reached this member. Until then, this node would answer from an empty state.
-    async fn arrived(&self) -> Result<StateView, PortError> {
+    async fn wait_for_leader(&self) -> Result<StateView, PortError> {
         let me = self.raft.standing().me;
-        let arrived = async {
+        let wait_for_leader = async {
             let mut view = self.raft.view();
             while !view.members.contains_key(&me) {
                 view = self.raft.changed_since(view.version).await;
             }
             view
         };
-        tokio::time::timeout(Duration::from_secs(60), arrived).await.map_err(|_| {
+        tokio::time::timeout(Duration::from_secs(60), wait_for_leader).await.map_err(|_| {
             PortError::Unavailable("admitted, but the leader has not reached this node yet: check its address".into())
         })
     }
 
     /// Handles a repeated join request, in case this node was killed during the first one: it may already be a member.
     async fn joined_before(&self, ticket: &JoinTicket) -> Result<(), PortError> {
-        let view = self.arrived().await?;
+        let view = self.wait_for_leader().await?;
         let served = pki::fingerprint(&view.secrets.api_certificate).map_err(internal)?;
         let name = view.members.get(&self.raft.standing().me).map(|member| member.name.clone());
         if served == ticket.fingerprint && name.as_ref() == Some(&ticket.name) {
@@ -93,7 +93,7 @@ impl NodeMembership {
         }
     }
 
-    fn fresh(&self) -> Result<(), PortError> {
+    fn check_standalone(&self) -> Result<(), PortError> {
         match self.raft.identity() {
             Some(_) => Err(PortError::Conflict("this node is already part of a cluster".into())),
             None => Ok(()),
@@ -105,7 +105,7 @@ impl NodeMembership {
 impl Membership for NodeMembership {
     async fn bootstrap(&self, wanted: Bootstrap) -> Result<(), PortError> {
         let _one = self.busy.lock().await;
-        self.fresh()?;
+        self.check_standalone()?;
         let announced = self.announcement(&wanted.api_address)?;
         let cluster_id = uuid::Uuid::new_v4();
         let (host, _) = split(&wanted.api_address)?;
@@ -161,7 +161,7 @@ impl Membership for NodeMembership {
         self.raft.start_member(identity).await.map_err(internal)?;
         join::done(&self.identity_dir);
         self.identified.send_replace(self.raft.identity());
-        self.arrived().await.map(drop)
+        self.wait_for_leader().await.map(drop)
     }
 
     async fn remove(&self, node: NodeId, force: bool) -> Result<(), PortError> {

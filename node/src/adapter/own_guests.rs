@@ -1,5 +1,6 @@
-//! The state as the API shows it. A member that cannot reach a quorum cannot report what happens to its guests: they exit,
-//! are stopped for the lease, or were lost in a reboot. It then looks at them itself, and corrects their last reports.
+//! The state as the API shows it. A member without a quorum cannot report that its guests have exited, were stopped
+//! with the lease, or were lost in a reboot. It then inspects the guests itself, and corrects their last reports in its
+//! view.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -16,14 +17,14 @@ use basalt_runtime::Shutdown;
 
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
-/// The true phase of a guest. It counts only as long as the wrong report is the last one.
+/// The actual phase of a guest. It applies only while `report`, the outdated report, is still the latest.
 #[derive(Debug)]
 struct Correction {
     report: Report,
     phase: Phase,
 }
 
-/// A cluster whose unconfirmed state has the true phase of this member's guests.
+/// A cluster whose local view shows the actual phase of this member's guests.
 #[derive(Debug)]
 pub struct WithOwnGuests {
     cluster: Arc<dyn Cluster>,
@@ -35,7 +36,7 @@ impl WithOwnGuests {
         WithOwnGuests { cluster, corrections: ArcSwap::default() }
     }
 
-    /// Keeps the corrections current until shutdown. The agent cannot: it does not begin without a quorum.
+    /// Keeps the corrections current until shutdown. The agent cannot do this: it does not start without a quorum.
     pub async fn watch(self: Arc<Self>, drivers: Drivers, leases: Arc<Leases>, shutdown: Shutdown) {
         let watching = async {
             let mut was_isolated = false;
@@ -43,7 +44,7 @@ impl WithOwnGuests {
                 tokio::time::sleep(POLL_INTERVAL).await;
                 // The lease also ends for a member that hears the leader, but is not heard.
                 let is_isolated = self.cluster.standing().stale || !leases.is_held();
-                // An election is over before the second look.
+                // Require two consecutive checks, so that a brief election causes no corrections.
                 let corrections =
                     if is_isolated && was_isolated { self.inspect(&drivers).await } else { BTreeMap::new() };
                 self.corrections.store(Arc::new(corrections));
@@ -55,7 +56,7 @@ impl WithOwnGuests {
 
     async fn inspect(&self, drivers: &Drivers) -> BTreeMap<InstanceId, Correction> {
         let view = self.cluster.view();
-        let instances: Vec<&Instance> = view.living_on(self.cluster.standing().me).collect();
+        let instances: Vec<&Instance> = view.undeleted_instances_on(self.cluster.standing().me).collect();
         let mut corrections = BTreeMap::new();
         for instance in instances {
             if let Some(correction) = correction(drivers, instance).await {
@@ -83,7 +84,7 @@ impl WithOwnGuests {
     }
 }
 
-/// Compares a guest with its last report. One that is being moved is left to its move.
+/// Compares a guest with its last report. A guest that is being moved is skipped.
 async fn correction(drivers: &Drivers, instance: &Instance) -> Option<Correction> {
     if !matches!(instance.placement, Placement::On { .. }) {
         return None;

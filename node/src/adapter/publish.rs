@@ -22,11 +22,11 @@ impl NodeImages {
     pub(super) async fn make(
         &self,
         wanted: Publish,
-        say: &(dyn Fn(u64) + Send + Sync),
+        report_progress: &(dyn Fn(u64) + Send + Sync),
     ) -> Result<ImageFacts, PortError> {
         let instance = self.instance(&wanted)?;
         let running = || PortError::Conflict("Cannot export a running instance as an image".into());
-        if wanted.snapshot.is_none() && !stands_still(&instance) {
+        if wanted.snapshot.is_none() && !is_stopped(&instance) {
             return Err(running());
         }
         let pool = self.cluster.view().root_pool(&instance.project, &instance.spec);
@@ -34,7 +34,7 @@ impl NodeImages {
         let store = self.pools.get(&pool).map_err(PortError::Unavailable)?;
         let point = wanted.snapshot.map_or(Point::Now, Point::Snapshot);
         let tree = store.snapshots.view(instance.id.into(), point).await.map_err(error)?;
-        let info = self.pack(tree, &instance, &wanted, say).await?;
+        let info = self.pack(tree, &instance, &wanted, report_progress).await?;
         // Every user request changes `run`, so even a short run is noticed.
         if wanted.snapshot.is_none() && self.instance(&wanted)?.run != instance.run {
             self.discard(&info.fingerprint).await?;
@@ -56,7 +56,7 @@ impl NodeImages {
         tree: TreeView,
         instance: &Instance,
         wanted: &Publish,
-        say: &(dyn Fn(u64) + Send + Sync),
+        report_progress: &(dyn Fn(u64) + Send + Sync),
     ) -> Result<ImageInfo, PortError> {
         let publication = Publication {
             architecture: instance.spec.architecture.clone(),
@@ -71,7 +71,7 @@ impl NodeImages {
             // `packed` is polled again after each report, so packing continues where it was.
             tokio::select! {
                 done = &mut packed => return done.map_err(error),
-                () = tokio::time::sleep(PROGRESS_INTERVAL) => say(progress.get().0),
+                () = tokio::time::sleep(PROGRESS_INTERVAL) => report_progress(progress.get().0),
             }
         }
     }
@@ -90,6 +90,6 @@ impl NodeImages {
     }
 }
 
-fn stands_still(instance: &Instance) -> bool {
+fn is_stopped(instance: &Instance) -> bool {
     !instance.runs() && instance.settled()
 }

@@ -38,7 +38,7 @@ pub struct NodeTelemetry {
     pub space: Arc<PoolSpace>,
     /// Log file of ovn-controller.
     pub ovn_log: PathBuf,
-    /// What the northbound database holds, while this node leads.
+    /// The state version that the northbound database holds, while this node leads.
     pub written: Arc<Written>,
     /// Set once this node is a member.
     pub agent: OnceLock<Arc<Agent>>,
@@ -97,7 +97,7 @@ impl Telemetry for NodeTelemetry {
     }
 
     async fn check_dnsmasq(&self, network: &Network) -> Result<(), PortError> {
-        // A member that is being initialised checks the lines when it applies them.
+        // A member without an agent yet checks the dnsmasq configuration when it applies it.
         let Some(agent) = self.agent.get() else { return Ok(()) };
         let rejection = agent.check_dnsmasq(network).await;
         rejection.map_err(PortError::Internal)?.map_or(Ok(()), |why| Err(PortError::Invalid(why)))

@@ -51,8 +51,8 @@ impl Volumes for NodeVolumes {
         Ok(Some(VolumeUsage { used, size }))
     }
 
-    async fn bytes_to_move(&self, id: VolumeId, to: (NodeId, &PoolName)) -> Option<u64> {
-        self.estimates.bytes(id, to).await
+    async fn bytes_to_move(&self, id: VolumeId, member: NodeId, pool: &PoolName) -> Option<u64> {
+        self.estimates.bytes(id, member, pool).await
     }
 
     async fn least_size(&self, id: VolumeId) -> Option<u64> {
@@ -83,8 +83,9 @@ impl Volumes for NodeVolumes {
             return Err(PortError::Invalid("only disks can be uploaded raw".into()));
         };
         let pool = volume.pool.clone();
-        let file = File::options().write(true).open(disk).await.map_err(|error| failed(&pool, &error))?;
-        let incoming_volume = Complete { id: volume.id, build, incoming_volumes: Arc::clone(&self.incoming_volumes) };
+        let file = File::options().write(true).open(disk).await.map_err(|error| write_error(&pool, &error))?;
+        let incoming_volume =
+            UploadedVolume { id: volume.id, build, incoming_volumes: Arc::clone(&self.incoming_volumes) };
         let meter = store.volumes.on_state_disk().map(Meter::new);
         Ok(Box::new(Upload { pool, file, meter, length: 0, incoming_volume }))
     }
@@ -98,7 +99,7 @@ impl Volumes for NodeVolumes {
 
     async fn remove_image(&self, pool: &PoolName, fingerprint: &Fingerprint) -> Result<(), PortError> {
         let store = self.store(pool)?;
-        self.image_cache.discard((pool, &store), fingerprint).await.map_err(error)
+        self.image_cache.discard(pool, &store, fingerprint).await.map_err(error)
     }
 
     async fn grow_pool(&self, pool: &PoolName, size: u64) -> Result<(), PortError> {
@@ -111,7 +112,7 @@ impl Volumes for NodeVolumes {
     }
 }
 
-fn failed(pool: &PoolName, error: &io::Error) -> PortError {
+fn write_error(pool: &PoolName, error: &io::Error) -> PortError {
     match error.kind() {
         io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded => {
             PortError::NoSpace(format!("storage pool {pool} is full"))
@@ -127,7 +128,7 @@ struct Upload {
     file: File,
     meter: Option<Meter>,
     length: u64,
-    incoming_volume: Complete,
+    incoming_volume: UploadedVolume,
 }
 
 #[async_trait]
@@ -136,29 +137,29 @@ impl VolumeUpload for Upload {
         if let Some(meter) = &mut self.meter {
             meter.admit(bytes.len() as u64).await.map_err(error)?;
         }
-        self.file.write_all(&bytes).await.map_err(|error| failed(&self.pool, &error))?;
+        self.file.write_all(&bytes).await.map_err(|error| write_error(&self.pool, &error))?;
         self.length += bytes.len() as u64;
         Ok(())
     }
 
     async fn finish(mut self: Box<Self>) -> Result<(u64, Box<dyn IncomingVolume>), PortError> {
         // The last chunk may not have reached the disk yet.
-        self.file.flush().await.map_err(|error| failed(&self.pool, &error))?;
-        self.file.sync_all().await.map_err(|error| failed(&self.pool, &error))?;
+        self.file.flush().await.map_err(|error| write_error(&self.pool, &error))?;
+        self.file.sync_all().await.map_err(|error| write_error(&self.pool, &error))?;
         Ok((self.length, Box::new(self.incoming_volume)))
     }
 }
 
-/// A volume that only has to be put in its place.
+/// An uploaded volume whose build only needs to be finished.
 #[derive(Debug)]
-struct Complete {
+struct UploadedVolume {
     id: VolumeId,
     build: Box<dyn Build>,
     incoming_volumes: Arc<IncomingVolumes>,
 }
 
 #[async_trait]
-impl IncomingVolume for Complete {
+impl IncomingVolume for UploadedVolume {
     async fn deliver(self: Box<Self>) -> Result<(), PortError> {
         let id = self.id;
         let incoming_volumes = Arc::clone(&self.incoming_volumes);
@@ -167,7 +168,7 @@ impl IncomingVolume for Complete {
 }
 
 #[async_trait]
-impl Fill for Complete {
+impl Fill for UploadedVolume {
     async fn fill(self: Box<Self>, _: &Store, _: &NewVolume) -> Result<(), StepError> {
         self.build.finish().await?;
         Ok(())

@@ -1,6 +1,5 @@
-//! Warnings about this host, recorded and resolved by the member itself: one that lists everything the host cannot do,
-//! one for each network that another firewall on the host blocks, and those about the disks of its storage pools, about its
-//! standby copies, about its Open vSwitch, and about limits that its kernel discards.
+//! Warnings about this host, which the member itself records and resolves: missing facilities, networks that another
+//! firewall blocks, the disks of storage pools, late standby copies, Open vSwitch, and limits that the kernel ignores.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -21,25 +20,25 @@ use super::soft_limits;
 
 /// Time between two checks: a user may have deleted the warning.
 const PERIOD: Duration = Duration::from_secs(2);
-/// Minimum time between two looks at the host's firewall rules, which other programs can change at any time.
-const POLL: Duration = Duration::from_secs(30);
-/// Looks may take at most a hundredth of the time, but come at least every `LONGEST`.
-const SHARE: u32 = 100;
-const LONGEST: Duration = Duration::from_secs(600);
+/// Minimum interval between two scans of the host's firewall rules, which other programs can change at any time.
+const MIN_SCAN_INTERVAL: Duration = Duration::from_secs(30);
+/// Scans may take at most a hundredth of the time, but run at least every `MAX_SCAN_INTERVAL`.
+const SCAN_INTERVAL_FACTOR: u32 = 100;
+const MAX_SCAN_INTERVAL: Duration = Duration::from_secs(600);
 
 /// Networks that other firewalls block, each with the reason and the remedy.
 type Blocked = BTreeMap<NetworkName, String>;
 
-/// What the last looks at the firewall rules have found.
+/// Results of the latest scans of the firewall rules.
 #[derive(Debug, Default)]
-struct Looks {
+struct FirewallScans {
     last: Option<Blocked>,
-    /// What the last two looks have in common: a firewall that is just loading its rules may drop everything.
-    /// `None` until there were two.
+    /// Networks that the last two scans both found blocked: a firewall may drop everything while it loads its rules.
+    /// `None` until there have been two scans.
     confirmed: Option<Blocked>,
 }
 
-impl Looks {
+impl FirewallScans {
     fn add(&mut self, found: Blocked) {
         if let Some(last) = self.last.replace(found.clone()) {
             self.confirmed = Some(found.into_iter().filter(|(network, _)| last.contains_key(network)).collect());
@@ -59,7 +58,7 @@ pub struct HostWarnings {
     pub networks: Arc<Networks>,
     /// Why Open vSwitch does not work.
     pub switch: watch::Receiver<Option<String>>,
-    /// Pools that were looked at.
+    /// Health of the pools that have been checked.
     pub pools: watch::Receiver<BTreeMap<PoolName, Health>>,
     /// Standby copies that are too old.
     pub copies: watch::Receiver<Option<Late>>,
@@ -69,17 +68,17 @@ pub struct HostWarnings {
 impl HostWarnings {
     /// Runs until shutdown.
     pub async fn run(self, shutdown: Shutdown) {
-        let mut looks = Looks::default();
+        let mut scans = FirewallScans::default();
         let mut next = Instant::now();
         loop {
             let now = Instant::now();
             if now >= next {
                 if let Some(found) = self.networks.blocked().await {
-                    looks.add(found);
+                    scans.add(found);
                 }
-                next = now + (now.elapsed() * SHARE).clamp(POLL, LONGEST);
+                next = now + (now.elapsed() * SCAN_INTERVAL_FACTOR).clamp(MIN_SCAN_INTERVAL, MAX_SCAN_INTERVAL);
             }
-            self.notify(looks.confirmed.as_ref()).await;
+            self.update_warnings(scans.confirmed.as_ref()).await;
             tokio::select! {
                 () = shutdown.cancelled() => return,
                 () = tokio::time::sleep(PERIOD) => {}
@@ -87,9 +86,9 @@ impl HostWarnings {
         }
     }
 
-    /// Records what has changed. While it is unknown which networks are blocked, the warnings about that stay. So do
-    /// those about a pool that was not looked at.
-    async fn notify(&self, blocked: Option<&Blocked>) {
+    /// Updates the recorded warnings. Those about blocked networks stay while `blocked` is unknown, and so do those
+    /// about pools that have not been checked.
+    async fn update_warnings(&self, blocked: Option<&Blocked>) {
         let view = self.cluster.view();
         if !view.members.contains_key(&self.me) {
             return;
@@ -141,7 +140,9 @@ impl HostWarnings {
         let cause = |kind, entity| Cause { kind, project: None, entity, node: Some(self.me) };
         let mut causes = BTreeMap::new();
         let member = view.members.get(&self.me).map(|member| format!("/1.0/cluster/members/{}", member.name));
-        if let Some(entity) = member.clone().filter(|_| !self.missing_facilities.is_empty()) {
+        if !self.missing_facilities.is_empty()
+            && let Some(entity) = member.clone()
+        {
             causes.insert(cause(Kind::HostLacks, entity), self.missing_facilities.join("; "));
         }
         if self.discards_soft_limits {
@@ -160,8 +161,8 @@ impl HostWarnings {
         }
         for (name, health) in pools {
             let Some(pool) = view.pools.get(name) else { continue };
-            let reported = reported(health, grow::command(view, pool, self.me)).into_iter();
-            causes.extend(reported.filter_map(|(kind, why)| Some((cause(kind, entity_of(name)), why?))));
+            let warnings = pool_warnings(health, grow::command(view, pool, self.me)).into_iter();
+            causes.extend(warnings.filter_map(|(kind, why)| Some((cause(kind, entity_of(name)), why?))));
         }
         for (id, why) in self.copies.borrow().iter().flatten() {
             let Some(instance) = view.instances.get(id) else { continue };
@@ -176,13 +177,13 @@ fn entity_of(pool: &PoolName) -> String {
     format!("/1.0/storage-pools/{pool}")
 }
 
-/// Says what is wrong with a pool. `grow` is the command that enlarges it, if there is one.
-fn reported(health: &Health, grow: Option<String>) -> [(Kind, Option<String>); 3] {
+/// Returns the warning messages for a pool, by kind. `grow` is the command that enlarges the pool, if there is one.
+fn pool_warnings(health: &Health, grow: Option<String>) -> [(Kind, Option<String>); 3] {
     let filling = health.filling.clone().map(|why| match grow {
         Some(command) => format!("{why}: free some space, or enlarge the pool with `{command}`"),
         None => why,
     });
-    // Enlarging a file that its disk cannot hold would make things worse.
+    // Do not suggest enlarging a pool file that its disk cannot hold.
     let filling = if health.is_overcommitted {
         let why = "The files of the pools can grow by more than the disk of the state directory can spare: free some space on \
                    that disk or enlarge it, or move to a pool on another disk";
@@ -254,7 +255,7 @@ mod tests {
             ),
         ] {
             sender.send_replace(pools.into_iter().map(|(name, health)| (name.clone(), health.clone())).collect());
-            warnings.notify(None).await;
+            warnings.update_warnings(None).await;
             let reported: Vec<String> = open(&cluster).into_keys().collect();
             assert_eq!(reported, expected.into_iter().map(entity).collect::<Vec<_>>());
         }
@@ -263,11 +264,11 @@ mod tests {
     #[test]
     fn who_sees_that_a_pool_is_full_learns_how_it_grows() {
         let health = Health { filling: Some("Less than 5% is free".into()), ..Health::default() };
-        let filling = |grow: Option<&str>| reported(&health, grow.map(str::to_owned))[1].1.clone().unwrap();
+        let filling = |grow: Option<&str>| pool_warnings(&health, grow.map(str::to_owned))[1].1.clone().unwrap();
         assert_eq!(filling(None), "Less than 5% is free");
         assert!(filling(Some("basalt storage set p size=SIZE")).ends_with("with `basalt storage set p size=SIZE`"));
         for health in [health.clone(), Health::default()] {
-            let [_, (_, why), _] = reported(&Health { is_overcommitted: true, ..health }, Some("grow".into()));
+            let [_, (_, why), _] = pool_warnings(&Health { is_overcommitted: true, ..health }, Some("grow".into()));
             assert!(why.unwrap().ends_with("a pool on another disk"));
         }
     }
@@ -296,12 +297,12 @@ mod tests {
         let reported = || open(&cluster);
         let missing = ("/1.0/cluster/members/node1".to_owned(), "no lxcfs".to_owned());
         let blocked = ("/1.0/networks/lab".to_owned(), "a table drops DHCP requests".to_owned());
-        warnings.notify(Some(&[(NetworkName::new("lab").unwrap(), blocked.1.clone())].into())).await;
+        warnings.update_warnings(Some(&[(NetworkName::new("lab").unwrap(), blocked.1.clone())].into())).await;
         assert_eq!(reported(), BTreeMap::from([missing.clone(), blocked.clone()]));
         // The agent has just started again: the user may have acknowledged the warning.
-        warnings.notify(None).await;
+        warnings.update_warnings(None).await;
         assert_eq!(reported(), BTreeMap::from([missing.clone(), blocked]));
-        warnings.notify(Some(&Blocked::new())).await;
+        warnings.update_warnings(Some(&Blocked::new())).await;
         assert_eq!(reported(), BTreeMap::from([missing]));
     }
 
@@ -310,12 +311,12 @@ mod tests {
         let found = |names: &[&str]| -> Blocked {
             names.iter().map(|name| (NetworkName::new(*name).unwrap(), "a table drops it".to_owned())).collect()
         };
-        let mut looks = Looks::default();
-        looks.add(found(&["lab"]));
-        assert_eq!(looks.confirmed, None);
-        looks.add(found(&["lab", "dmz"]));
-        assert_eq!(looks.confirmed, Some(found(&["lab"])));
-        looks.add(found(&["dmz"]));
-        assert_eq!(looks.confirmed, Some(found(&["dmz"])));
+        let mut scans = FirewallScans::default();
+        scans.add(found(&["lab"]));
+        assert_eq!(scans.confirmed, None);
+        scans.add(found(&["lab", "dmz"]));
+        assert_eq!(scans.confirmed, Some(found(&["lab"])));
+        scans.add(found(&["dmz"]));
+        assert_eq!(scans.confirmed, Some(found(&["dmz"])));
     }
 }

@@ -1,4 +1,4 @@
-//! What this host offers virtual machines. Operators change that while the agent runs.
+//! This host's capabilities for virtual machines. Operators may change them while the agent runs.
 
 use std::path::Path;
 
@@ -11,7 +11,7 @@ pub(super) fn read(emulates: bool) -> Offer {
     of(Path::new("/"), emulates, meminfo("Hugepagesize").unwrap_or(0))
 }
 
-/// A kernel without a module, or without huge pages, does not have the corresponding files.
+/// Reads the capabilities below `root`. The files are missing if the kernel lacks the KVM module or huge pages.
 fn of(root: &Path, emulates: bool, page_size: u64) -> Offer {
     let text = |file: &str| fs::read_to_string(root.join(file)).unwrap_or_default();
     let nests = |module: &str| matches!(text(&format!("sys/module/{module}/parameters/nested")).trim(), "Y" | "1");

@@ -1,5 +1,5 @@
-//! Containers whose memory is not limited, because the kernel discards soft limits. They run all the same, as they did with
-//! earlier releases, and each has a warning.
+//! Warns about containers whose memory is unlimited because the kernel discards soft limits. They still run, as they
+//! did with earlier releases.
 
 use basalt_driver::host::cgroup::Layout;
 use basalt_model::ClusterState;

@@ -23,13 +23,13 @@ pub struct Raw {
     pub log: Option<String>,
     /// Prefix of our cgroups; nodes that share a host need different ones.
     pub cgroup_prefix: Option<String>,
-    /// Certificate authorities (PEM) that image servers, backup targets and other services may be of, beside those that the host trusts.
+    /// Additional certificate authorities (PEM) to trust for image servers, backup targets and other services.
     pub image_ca_file: Option<PathBuf>,
     /// Directory with the keys of backup targets.
     pub backup_keys: Option<PathBuf>,
     /// Directory with the files of the web console.
     pub web_dir: Option<PathBuf>,
-    /// Raft's clock, in milliseconds.
+    /// Raft's heartbeat interval and election timeouts, in milliseconds.
     pub heartbeat_ms: Option<u64>,
     pub election_min_ms: Option<u64>,
     pub election_max_ms: Option<u64>,
@@ -37,7 +37,7 @@ pub struct Raw {
 }
 
 impl Raw {
-    /// Returns what a file with mistakes still says about where the guests are.
+    /// Extracts the settings that locate the guests from a file that has errors.
     pub fn of_guests(text: &str) -> Self {
         let lines: Vec<Raw> = text.lines().filter_map(|line| toml::from_str(line).ok()).collect();
         Raw {

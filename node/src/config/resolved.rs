@@ -41,20 +41,20 @@ pub struct Config {
 
 /// All mistakes in a configuration.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Mistakes(pub Vec<String>);
+pub struct ConfigErrors(pub Vec<String>);
 
-impl fmt::Display for Mistakes {
+impl fmt::Display for ConfigErrors {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(&self.0.join("\n"))
     }
 }
 
-impl std::error::Error for Mistakes {}
+impl std::error::Error for ConfigErrors {}
 
 impl TryFrom<Raw> for Config {
-    type Error = Mistakes;
+    type Error = ConfigErrors;
 
-    fn try_from(raw: Raw) -> Result<Self, Mistakes> {
+    fn try_from(raw: Raw) -> Result<Self, ConfigErrors> {
         let mut mistakes = Vec::new();
         let listen = address("listen", raw.listen.as_deref().unwrap_or("[::]:8443"), &mut mistakes);
         let default_cluster = listen.map_or_else(String::new, |a| SocketAddr::new(a.ip(), 8444).to_string());
@@ -117,7 +117,7 @@ impl TryFrom<Raw> for Config {
             }),
             (_, _) => {
                 mistakes.extend(log_warning(&log));
-                Err(Mistakes(mistakes))
+                Err(ConfigErrors(mistakes))
             }
         }
     }

@@ -12,7 +12,7 @@ use basalt_ovn::southbound::Southbound;
 use basalt_runtime::{Shutdown, chain};
 
 /// Idle time after which a link is closed.
-const IDLE: Duration = Duration::from_secs(60);
+const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Links of this member.
 #[derive(Debug, Default)]
@@ -31,9 +31,6 @@ struct Cached<K, L> {
 
 impl OvnConnections {
     /// Returns a link to the southbound database at `remotes`, with the certificates of the northbound database.
-    ///
-    /// # Errors
-    /// The remotes or the certificates are not usable.
     pub(super) fn southbound(&self, state: &ClusterState, remotes: &str) -> Result<Southbound, Error> {
         let connection = Connection::of(state).unwrap_or_default();
         let key = (remotes.to_owned(), connection);
@@ -43,9 +40,6 @@ impl OvnConnections {
     }
 
     /// Returns a link to the cluster's northbound database.
-    ///
-    /// # Errors
-    /// No database is configured, or its configuration is not usable.
     pub(super) fn northbound(&self, state: &ClusterState) -> Result<Arc<dyn Northbound>, String> {
         let connection = Connection::of(state).ok_or("network.ovn.northbound_connection is not set")?;
         get(&self.northbound, connection, Connection::open).map_err(|e| chain(&e))
@@ -56,32 +50,32 @@ impl OvnConnections {
         loop {
             tokio::select! {
                 () = shutdown.cancelled() => return,
-                () = tokio::time::sleep(IDLE / 2) => {}
+                () = tokio::time::sleep(IDLE_TIMEOUT / 2) => {}
             }
-            release(&self.southbound);
-            release(&self.northbound);
+            close_if_idle(&self.southbound);
+            close_if_idle(&self.northbound);
         }
     }
 }
 
 fn get<K: PartialEq, L: Clone>(
-    held: &Mutex<Option<Cached<K, L>>>,
+    cache: &Mutex<Option<Cached<K, L>>>,
     key: K,
     open: impl FnOnce(&K) -> Result<L, Error>,
 ) -> Result<L, Error> {
     // The cached link is consistent between any two statements, so a poisoned lock is safe to use.
-    let mut held = held.lock().unwrap_or_else(PoisonError::into_inner);
-    let link = match held.take() {
+    let mut cache = cache.lock().unwrap_or_else(PoisonError::into_inner);
+    let link = match cache.take() {
         Some(found) if found.key == key => found.link,
         Some(_) | None => open(&key)?,
     };
-    Ok(held.insert(Cached { key, link, used: Instant::now() }).link.clone())
+    Ok(cache.insert(Cached { key, link, used: Instant::now() }).link.clone())
 }
 
-fn release<K, L>(held: &Mutex<Option<Cached<K, L>>>) {
-    let mut held = held.lock().unwrap_or_else(PoisonError::into_inner);
-    if held.as_ref().is_some_and(|found| found.used.elapsed() > IDLE) {
-        *held = None;
+fn close_if_idle<K, L>(cache: &Mutex<Option<Cached<K, L>>>) {
+    let mut cache = cache.lock().unwrap_or_else(PoisonError::into_inner);
+    if cache.as_ref().is_some_and(|found| found.used.elapsed() > IDLE_TIMEOUT) {
+        *cache = None;
     }
 }
 
@@ -91,17 +85,17 @@ mod tests {
 
     #[test]
     fn a_link_is_made_once_for_each_key() {
-        let held = Mutex::new(None);
+        let cache = Mutex::new(None);
         let mut opened = 0;
         for key in ["a", "a", "b", "b"] {
-            let link = get(&held, key, |key| {
+            let link = get(&cache, key, |key| {
                 opened += 1;
                 Ok((*key).to_owned())
             });
             assert_eq!(link.unwrap(), key);
         }
         assert_eq!(opened, 2);
-        release(&held);
-        assert!(held.lock().unwrap().is_some(), "it was used just now");
+        close_if_idle(&cache);
+        assert!(cache.lock().unwrap().is_some(), "it was used just now");
     }
 }

@@ -22,11 +22,11 @@ use tokio::time::{Instant, sleep, timeout};
 use super::Diagnostics;
 
 /// Time limit for loading a database.
-const LOAD: Duration = Duration::from_secs(5);
+const LOAD_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long an apparent error may take to resolve itself.
-const SETTLE: Duration = Duration::from_secs(6);
+const SETTLE_TIMEOUT: Duration = Duration::from_secs(6);
 /// Time between two checks during that period.
-const POLL: Duration = Duration::from_millis(300);
+const POLL_INTERVAL: Duration = Duration::from_millis(300);
 
 impl Diagnostics {
     pub(super) async fn examine(&self, network: &Network, hosts: &BTreeMap<String, wire::Host>) -> Vec<wire::Finding> {
@@ -43,7 +43,7 @@ impl Diagnostics {
             }
         };
         found.extend(self.southbound_of(&view, &wanted, asked, hosts).await);
-        let hosts = hosts.iter().map(|(name, host)| (name.clone(), heard(host))).collect();
+        let hosts = hosts.iter().map(|(name, host)| (name.clone(), host_from_wire(host))).collect();
         found.extend(doctor::hosts(&wanted, &hosts));
         found.sort();
         found.dedup();
@@ -53,8 +53,8 @@ impl Diagnostics {
     /// Compares the northbound rows, then requests a new translation and returns its number.
     async fn northbound(&self, wanted: &ExpectedNetwork, found: &mut Vec<Finding>) -> Result<i64, String> {
         let northbound = self.links.northbound(&self.cluster.view())?;
-        let until = Instant::now() + SETTLE;
-        if timeout(LOAD, loaded(&*northbound)).await.is_err() {
+        let until = Instant::now() + SETTLE_TIMEOUT;
+        if timeout(LOAD_TIMEOUT, until_loaded(&*northbound)).await.is_err() {
             northbound.snapshot().map_err(|e| chain(&e))?;
         }
         let wrong = loop {
@@ -62,10 +62,10 @@ impl Diagnostics {
             if !wrong.iter().any(|finding| finding.severity == Severity::Error) || Instant::now() >= until {
                 break wrong;
             }
-            sleep(POLL).await;
+            sleep(POLL_INTERVAL).await;
         };
         found.extend(wrong);
-        ask(&*northbound).await.map_err(|e| chain(&e))
+        request_sync(&*northbound).await.map_err(|e| chain(&e))
     }
 
     async fn southbound_of(
@@ -75,7 +75,7 @@ impl Diagnostics {
         asked: Option<i64>,
         hosts: &BTreeMap<String, wire::Host>,
     ) -> Vec<Finding> {
-        let away = |why: String| {
+        let unreachable_finding = |why: String| {
             let what = format!("cannot query the southbound database: {why}");
             vec![Finding::error(
                 Component::Southbound,
@@ -85,23 +85,23 @@ impl Diagnostics {
         };
         let reported = hosts.values().map(|host| host.southbound.clone()).find(|remotes| !remotes.is_empty());
         let Some(remotes) = self.remotes().await.or(reported) else {
-            return away("no member knows its address".into());
+            return unreachable_finding("no member knows its address".into());
         };
         let southbound = match self.links.southbound(view, &remotes) {
             Ok(southbound) => southbound,
-            Err(error) => return away(chain(&error)),
+            Err(error) => return unreachable_finding(chain(&error)),
         };
-        let progress = asked.map(|asked| Progress { asked, waited: SETTLE.as_secs() });
-        let until = Instant::now() + SETTLE;
+        let progress = asked.map(|asked| Progress { asked, waited: SETTLE_TIMEOUT.as_secs() });
+        let until = Instant::now() + SETTLE_TIMEOUT;
         loop {
             let found = match southbound.bindings(&wanted.prefix).await {
                 Ok(bindings) => doctor::bindings(wanted, &bindings, progress.as_ref()),
-                Err(error) => return away(chain(&error)),
+                Err(error) => return unreachable_finding(chain(&error)),
             };
             if !found.iter().any(|finding| finding.severity == Severity::Error) || Instant::now() >= until {
                 return found;
             }
-            sleep(POLL).await;
+            sleep(POLL_INTERVAL).await;
         }
     }
 
@@ -131,7 +131,7 @@ impl Diagnostics {
     }
 }
 
-async fn loaded(northbound: &dyn Northbound) {
+async fn until_loaded(northbound: &dyn Northbound) {
     while northbound.snapshot().is_err() {
         northbound.changed(None).await;
     }
@@ -152,7 +152,7 @@ async fn compare(view: &StateView, northbound: &dyn Northbound, unit: &str) -> R
 
 /// Requests a translation of the current rows, as `ovn-nbctl sync` does. This is the only way to find out whether
 /// northd is working.
-async fn ask(northbound: &dyn Northbound) -> Result<i64, Error> {
+async fn request_sync(northbound: &dyn Northbound) -> Result<i64, Error> {
     let bump = Mutation { column: "nb_cfg".into(), mutator: Mutator::Add, value: Datum::from(1_i64) };
     let table = "NB_Global";
     let operations = vec![
@@ -164,7 +164,7 @@ async fn ask(northbound: &dyn Northbound) -> Result<i64, Error> {
     Ok(rows.first().and_then(|row| row.get("nb_cfg")).and_then(Datum::as_integer).unwrap_or_default())
 }
 
-fn heard(host: &wire::Host) -> Host {
+fn host_from_wire(host: &wire::Host) -> Host {
     let port = |(name, port): (&String, &wire::HostPort)| {
         let wire::HostPort { interface, plugged, error, off } = port.clone();
         (name.clone(), HostPort { interface, plugged, error, off })

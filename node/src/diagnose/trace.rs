@@ -23,7 +23,7 @@ const DEADLINE: Duration = Duration::from_secs(30);
 impl Diagnostics {
     pub(super) async fn follow(&self, question: Question) -> Result<wire::Trace, PortError> {
         let view = self.cluster.view();
-        let lacking = || PortError::Unavailable(super::UNKNOWN.into());
+        let lacking = || PortError::Unavailable(super::NO_SOUTHBOUND.into());
         let remotes = self.remotes().await.ok_or_else(lacking)?;
         let facts = topology::read(&view);
         let rows = topology::rows(view.cluster_id, &facts);
@@ -38,16 +38,16 @@ impl Diagnostics {
             Ok(packet) => packet,
             Err(trace::PacketError::Invalid(why)) => return Err(PortError::Invalid(why)),
             Err(trace::PacketError::NoNeighbour(by)) => {
-                return Ok(reported(PacketPath { steps: Vec::new(), end: End::Dropped { by } }, &names, String::new()));
+                return Ok(to_wire(PacketPath { steps: Vec::new(), end: End::Dropped { by } }, &names, String::new()));
             }
         };
         let southbound = self.links.southbound(&view, &remotes).map_err(|e| PortError::Unavailable(chain(&e)))?;
         let prefix = network::prefix(question.network);
         let bindings = southbound.bindings(&prefix).await.map_err(|e| PortError::Unavailable(chain(&e)))?;
         let credentials = self.credentials(&view, &remotes)?;
-        let asked = Invocation::new(PROGRAM).arg(format!("--db={remotes}")).args(credentials);
-        let asked = asked.args(trace::arguments(&packet)).deadline(DEADLINE);
-        let raw = match self.runner.run(asked).await {
+        let invocation = Invocation::new(PROGRAM).arg(format!("--db={remotes}")).args(credentials);
+        let invocation = invocation.args(trace::arguments(&packet)).deadline(DEADLINE);
+        let raw = match self.runner.run(invocation).await {
             Ok(done) => done.text(),
             Err(ExecError::NotFound { .. }) => {
                 let me = view.members.get(&self.cluster.standing().me).map_or("this member", |m| m.name.as_str());
@@ -64,8 +64,8 @@ impl Diagnostics {
             let member = member.map_or(gateway, |m| m.name.as_str());
             names.ports.insert(format!("{prefix}-ls-ext-lsp-provider"), format!("{uplink}, through {member}"));
         }
-        let way = sober(trace::read(&raw, &names), &bindings, &packet.port, &prefix, &names);
-        Ok(reported(way, &names, raw))
+        let way = correct_for_unbound_ports(trace::read(&raw, &names), &bindings, &packet.port, &prefix, &names);
+        Ok(to_wire(way, &names, raw))
     }
 
     /// Writes the credentials for `ssl:` remotes to files, and returns the arguments that name them.
@@ -103,14 +103,20 @@ fn write(file: &Path, text: &str) -> std::io::Result<()> {
 
 /// Corrects the traced path for unbound ports: `ovn-trace` assumes that every port is bound to a chassis, but packets
 /// to or from an unbound port are dropped.
-fn sober(way: PacketPath, bindings: &Bindings, from: &str, prefix: &str, names: &Names) -> PacketPath {
-    let nowhere = |port: &str| bindings.ports.get(port).is_some_and(|binding| binding.chassis.is_none());
+fn correct_for_unbound_ports(
+    way: PacketPath,
+    bindings: &Bindings,
+    from: &str,
+    prefix: &str,
+    names: &Names,
+) -> PacketPath {
+    let is_unbound = |port: &str| bindings.ports.get(port).is_some_and(|binding| binding.chassis.is_none());
     let dropped = |by: String, steps: Vec<Step>| PacketPath { steps, end: End::Dropped { by } };
-    if nowhere(from) {
+    if is_unbound(from) {
         return dropped(format!("{} is not plugged in, so it cannot send packets", names.port(from)), Vec::new());
     }
     match &way.end {
-        End::Delivered { port } if nowhere(port) => {
+        End::Delivered { port } if is_unbound(port) => {
             dropped(format!("{} is not plugged in anywhere", names.port(port)), way.steps)
         }
         End::Left { .. } | End::Asks { .. } if bindings.gateway(prefix).is_none() => {
@@ -125,7 +131,7 @@ fn sober(way: PacketPath, bindings: &Bindings, from: &str, prefix: &str, names: 
     }
 }
 
-fn reported(way: PacketPath, names: &Names, raw: String) -> wire::Trace {
+fn to_wire(way: PacketPath, names: &Names, raw: String) -> wire::Trace {
     let (outcome, end) = match way.end {
         End::Delivered { port } => ("delivered", format!("delivered to {}", names.port(&port))),
         End::Left { port } => ("left", format!("leaves by {}", names.port(&port))),

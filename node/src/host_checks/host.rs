@@ -10,7 +10,7 @@ use basalt_runtime::fs;
 pub struct Host {
     /// `/`, except in tests.
     pub root: PathBuf,
-    /// Without symbolic links.
+    /// The state directory, with symbolic links resolved.
     pub state_dir: PathBuf,
     /// Results of the drivers' probes.
     pub facts: HostFacts,

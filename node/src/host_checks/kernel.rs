@@ -15,11 +15,11 @@ const MODULES: &[(&str, &str, &str)] = &[
     ("vhost_net", NOTE, "the networks of VMs are slower"),
 ];
 
-/// The settings of the package. The numbers are minimums.
+/// The sysctl settings of the Debian package. Their values are minimums.
 const LIMITS: &str = include_str!("../../debian/sysctl.d/50-basalt.conf");
 
 /// Whether a list in the format of `modules.dep` or `modules.builtin` has a module.
-fn lists(list: &str, module: &str) -> bool {
+fn lists_module(list: &str, module: &str) -> bool {
     let files = list.lines().filter_map(|line| line.split(':').next()?.rsplit('/').next()?.split_once(".ko"));
     files.map(|(name, _)| name).any(|name| name.len() == module.len() && name.replace('-', "_") == module)
 }
@@ -29,7 +29,7 @@ fn installed(host: &Host, release: &str) -> String {
 }
 
 pub(crate) fn modules(host: &Host) -> Vec<Finding> {
-    // This kernel cannot load modules, and does not list all that are built in.
+    // Without `/proc/modules`, the kernel cannot load modules, and does not list all that are built in.
     if !host.has("proc/modules") {
         return Vec::new();
     }
@@ -47,18 +47,20 @@ pub(crate) fn modules(host: &Host) -> Vec<Finding> {
     let is_loaded = |module: &str| host.has(&format!("sys/module/{module}"));
     let mut found = Vec::new();
     for (module, severity, effect) in MODULES {
-        if !is_loaded(module) && !lists(&list, module) {
+        if !is_loaded(module) && !lists_module(&list, module) {
             let what = format!("the kernel has no module {module}: {effect}");
             let remedy = "boot the standard kernel of the distribution, or install its extra modules";
             found.push(Finding::new(severity, "modules", what, remedy));
         }
     }
     if is_loaded("zfs") {
-        found.extend(newer_kernels(host).iter().filter(|next| !lists(&installed(host, next), "zfs")).map(|next| {
-            let what = format!("kernel {next} has no module zfs: ZFS pools will be missing after a reboot");
-            let remedy = format!("run `apt-get install linux-headers-{next}` and `dkms autoinstall -k {next}`");
-            Finding::new(WARNING, "modules", what, remedy)
-        }));
+        found.extend(newer_kernels(host).iter().filter(|next| !lists_module(&installed(host, next), "zfs")).map(
+            |next| {
+                let what = format!("kernel {next} has no module zfs: ZFS pools will be missing after a reboot");
+                let remedy = format!("run `apt-get install linux-headers-{next}` and `dkms autoinstall -k {next}`");
+                Finding::new(WARNING, "modules", what, remedy)
+            },
+        ));
     }
     found
 }
@@ -89,7 +91,7 @@ pub(crate) fn limits(host: &Host) -> Vec<Finding> {
     vec![Finding::new(WARNING, "limits", what, remedy)]
 }
 
-/// The container driver reports missing controllers.
+/// Reports cgroup v1. Missing controllers are reported by the container driver.
 pub(crate) fn cgroups(host: &Host) -> Vec<Finding> {
     let what = "the host uses cgroup v1: soft memory limits and disk counters may not work, and the newest \
                 distributions do not boot in containers";
@@ -98,7 +100,7 @@ pub(crate) fn cgroups(host: &Host) -> Vec<Finding> {
     Vec::from_iter(is_old.then(|| Finding::new(NOTE, "cgroups", what, remedy)))
 }
 
-/// The container driver reports a missing parser.
+/// Checks the kernel's AppArmor support. A missing parser is reported by the container driver.
 pub(crate) fn apparmor(host: &Host) -> Vec<Finding> {
     if host.read("sys/module/apparmor/parameters/enabled").trim() != "Y" {
         let what = "AppArmor is not enabled: containers, above all privileged ones, are less confined";

@@ -5,7 +5,7 @@ use basalt_types::doctor::{ERROR, NOTE, WARNING};
 
 use crate::host_checks::host::Host;
 
-/// Where programs are installed. The last three have virtiofsd.
+/// Directories that are searched for programs. The last three are for virtiofsd.
 const DIRECTORIES: &[&str] = &[
     "usr/local/bin",
     "usr/local/sbin",
@@ -56,7 +56,8 @@ pub(crate) fn engines(host: &Host) -> Vec<Finding> {
 
 pub(crate) fn programs(host: &Host) -> Vec<Finding> {
     let is_installed = |name: &str| DIRECTORIES.iter().any(|directory| host.has(&format!("{directory}/{name}")));
-    let needed = PROGRAMS.iter().chain(FOR_VMS.iter().filter(|_| host.runs_vms()));
+    let for_vms = if host.runs_vms() { FOR_VMS } else { &[] };
+    let needed = PROGRAMS.iter().chain(for_vms);
     let finding = |(name, package, severity, effect): &Program| {
         let remedy = format!("run `apt-get install {package}`");
         Finding::new(severity, "programs", format!("{name} is missing: {effect}"), remedy)

@@ -10,11 +10,12 @@ use tracing::{Event, Level, Subscriber};
 use tracing_subscriber::layer::{Context, Layer};
 
 /// Number of lines that are kept.
-const KEPT: usize = 1000;
+const MAX_LINES: usize = 1000;
 
-/// Fields that only name objects. Others, errors above all, may quote configuration that has since been removed.
-const SHOWN: &str = "address backup_target bridge code count device from health id image instance interface leader member \
-                     network node phase pool series snapshot task term to volume";
+/// Fields whose values are kept, because they only name objects. Other fields, above all errors, may quote
+/// configuration that has since been removed.
+const SHOWN_FIELDS: &str = "address backup_target bridge code count device from health id image instance interface \
+     leader member network node phase pool series snapshot task term to volume";
 
 static LINES: Mutex<VecDeque<String>> = Mutex::new(VecDeque::new());
 
@@ -23,7 +24,7 @@ pub fn recent() -> String {
     LINES.lock().unwrap_or_else(PoisonError::into_inner).iter().map(String::as_str).collect()
 }
 
-/// Keeps our own events, from the level `info`.
+/// A tracing layer that keeps Basalt's own events at level `info` and above.
 pub(super) struct Keeper;
 
 impl<S: Subscriber> Layer<S> for Keeper {
@@ -36,7 +37,7 @@ impl<S: Subscriber> Layer<S> for Keeper {
         let mut line = Line(format!("{} {level} {target}:", clock::now_text()));
         event.record(&mut line);
         let mut lines = LINES.lock().unwrap_or_else(PoisonError::into_inner);
-        if lines.len() == KEPT {
+        if lines.len() == MAX_LINES {
             lines.pop_front();
         }
         lines.push_back(line.0 + "\n");
@@ -49,7 +50,7 @@ impl Visit for Line {
     fn record_debug(&mut self, field: &Field, value: &dyn fmt::Debug) {
         let _ = match field.name() {
             "message" => write!(self.0, " {value:?}"),
-            name if SHOWN.split(' ').any(|shown| shown == name) => write!(self.0, " {name}={value:?}"),
+            name if SHOWN_FIELDS.split(' ').any(|shown| shown == name) => write!(self.0, " {name}={value:?}"),
             name => write!(self.0, " {name}=<omitted>"),
         };
     }
@@ -64,14 +65,14 @@ mod tests {
     #[test]
     fn the_last_lines_are_kept_with_the_allowed_fields() {
         tracing::subscriber::with_default(tracing_subscriber::registry().with(Keeper), || {
-            for count in 0..=KEPT {
+            for count in 0..=MAX_LINES {
                 tracing::warn!(count, error = "hunter2", "failed");
             }
             tracing::debug!("detail");
             tracing::warn!(target: "hyper", "foreign");
         });
         let text = recent();
-        assert_eq!(text.lines().count(), KEPT);
+        assert_eq!(text.lines().count(), MAX_LINES);
         assert!(text.ends_with(" failed count=1000 error=<omitted>\n") && !text.contains("count=0 "), "{text}");
     }
 }

@@ -1,4 +1,4 @@
-//! Directories of backup targets, for the members that send their backups there. What they send is encrypted.
+//! Serves directory backup targets to the members that send their backups there. The objects are encrypted.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -10,7 +10,7 @@ use axum::response::{IntoResponse, Response};
 use axum::routing::get;
 use axum::{Json, Router};
 use basalt_backup::store::dir::Directory;
-use basalt_backup::store::{LARGEST, ObjectStore};
+use basalt_backup::store::{MAX_OBJECT_SIZE, ObjectStore};
 use basalt_backup::targets::PeerStores;
 use basalt_model::backup_target::BackupTargetKind;
 use basalt_model::{BackupTargetName, Cluster, NodeId, keys};
@@ -25,11 +25,11 @@ use super::client::{PeerClient, cause};
 /// Time limit for one request.
 const TIMEOUT: Duration = Duration::from_secs(300);
 /// Largest answer in bytes: an object, or the list of a directory.
-const LARGEST_ANSWER: usize = 64 << 20;
+const MAX_RESPONSE_SIZE: usize = 64 << 20;
 
-/// What a request is about.
+/// Query parameters of a request.
 #[derive(Debug, Clone, Serialize, Deserialize)]
-struct Ask {
+struct ObjectQuery {
     name: String,
     /// Whether the name is that of a directory.
     #[serde(rename = "folder")]
@@ -41,7 +41,7 @@ pub fn routes(cluster: Arc<dyn Cluster>) -> Router {
     async fn serve(
         State(cluster): State<Arc<dyn Cluster>>,
         Path(backup_target): Path<String>,
-        Query(Ask { name, directory }): Query<Ask>,
+        Query(ObjectQuery { name, directory }): Query<ObjectQuery>,
         method: Method,
         body: Body,
     ) -> Response {
@@ -50,7 +50,7 @@ pub fn routes(cluster: Arc<dyn Cluster>) -> Router {
             Err(error) => return refusal(&error),
         };
         let done = match (method, directory) {
-            (Method::PUT, false) => match axum::body::to_bytes(body, LARGEST).await {
+            (Method::PUT, false) => match axum::body::to_bytes(body, MAX_OBJECT_SIZE).await {
                 Ok(object) => store.put(&name, object).await.map(|()| StatusCode::OK.into_response()),
                 Err(_) => return StatusCode::BAD_REQUEST.into_response(),
             },
@@ -79,7 +79,7 @@ fn store(cluster: &dyn Cluster, backup_target: &str) -> Result<Directory, Error>
     path.map(Directory::new).ok_or_else(unknown)
 }
 
-/// The status says of which kind the error is: see [`PeerDirectory::failure`].
+/// Converts an error to a response whose status encodes the error's kind: see [`PeerDirectory::failure`].
 fn refusal(error: &Error) -> Response {
     let status = match error.kind() {
         ErrorKind::NotFound => StatusCode::NOT_FOUND,
@@ -100,26 +100,27 @@ pub(crate) struct PeerDirectory {
 }
 
 impl PeerDirectory {
-    async fn ask(&self, method: Method, name: &str, directory: bool, body: Bytes) -> Result<Bytes, Error> {
+    async fn call(&self, method: Method, name: &str, directory: bool, body: Bytes) -> Result<Bytes, Error> {
         // Names consist of letters, digits, dots, hyphens and slashes.
         let path = format!("{}/{}?name={name}&folder={directory}", super::BACKUP_TARGETS, self.backup_target);
         let request = Request::builder().method(method).uri(path).body(Body::from(body));
-        let request = request.map_err(|error| self.lost(error.to_string()))?;
+        let request = request.map_err(|error| self.transfer_error(error.to_string()))?;
         let exchange = async {
-            let answer = self.peers.send(self.owner, request).await.map_err(|error| self.lost(chain(&error)))?;
+            let answer =
+                self.peers.send(self.owner, request).await.map_err(|error| self.transfer_error(chain(&error)))?;
             let status = answer.status();
-            let body = axum::body::to_bytes(Body::new(answer.into_body()), LARGEST_ANSWER).await;
-            let body = body.map_err(|error| self.lost(cause(&error)))?;
+            let body = axum::body::to_bytes(Body::new(answer.into_body()), MAX_RESPONSE_SIZE).await;
+            let body = body.map_err(|error| self.transfer_error(cause(&error)))?;
             if status.is_success() { Ok(body) } else { Err(self.failure(status, &body)) }
         };
-        tokio::time::timeout(TIMEOUT, exchange).await.map_err(|_| self.lost("no answer in time".into()))?
+        tokio::time::timeout(TIMEOUT, exchange).await.map_err(|_| self.transfer_error("no answer in time".into()))?
     }
 
     fn place(&self) -> String {
         format!("backup target {} on member {}", self.backup_target, self.peers.name(self.owner))
     }
 
-    fn lost(&self, why: String) -> Error {
+    fn transfer_error(&self, why: String) -> Error {
         Error::Host { place: self.place(), step: "transfer backup data".into(), source: why.into() }
     }
 
@@ -133,7 +134,7 @@ impl PeerDirectory {
             }
             StatusCode::BAD_REQUEST => Error::Invalid { what, why },
             StatusCode::CONFLICT => Error::Busy { what, why },
-            _ => self.lost(format!("it answered {status}: {why}")),
+            _ => self.transfer_error(format!("it answered {status}: {why}")),
         }
     }
 }
@@ -141,24 +142,24 @@ impl PeerDirectory {
 #[async_trait]
 impl ObjectStore for PeerDirectory {
     async fn put(&self, name: &str, object: Bytes) -> Result<(), Error> {
-        self.ask(Method::PUT, name, false, object).await.map(drop)
+        self.call(Method::PUT, name, false, object).await.map(drop)
     }
 
     async fn get(&self, name: &str) -> Result<Bytes, Error> {
-        self.ask(Method::GET, name, false, Bytes::new()).await
+        self.call(Method::GET, name, false, Bytes::new()).await
     }
 
     async fn list(&self, directory: &str) -> Result<Vec<String>, Error> {
-        let names = self.ask(Method::GET, directory, true, Bytes::new()).await?;
-        serde_json::from_slice(&names).map_err(|error| self.lost(error.to_string()))
+        let names = self.call(Method::GET, directory, true, Bytes::new()).await?;
+        serde_json::from_slice(&names).map_err(|error| self.transfer_error(error.to_string()))
     }
 
     async fn remove(&self, name: &str) -> Result<(), Error> {
-        self.ask(Method::DELETE, name, false, Bytes::new()).await.map(drop)
+        self.call(Method::DELETE, name, false, Bytes::new()).await.map(drop)
     }
 
     async fn clear(&self, directory: &str) -> Result<(), Error> {
-        self.ask(Method::DELETE, directory, true, Bytes::new()).await.map(drop)
+        self.call(Method::DELETE, directory, true, Bytes::new()).await.map(drop)
     }
 }
 

@@ -1,7 +1,7 @@
 //! The client side of the cluster port: usually one connection per request, over mutual TLS with resumed sessions. All calls to
 //! other members use it, except Raft's and the join request, which is sent before a host has an identity.
 //!
-//! **Deadlines.** Connecting takes at most [`CONNECT`]. Waiting for an answer ends when the member goes offline;
+//! **Deadlines.** Connecting takes at most [`CONNECT_TIMEOUT`]. Waiting for an answer ends if the member goes offline;
 //! callers that know how long an answer may take set their own deadline. Once the head of the answer has arrived, its
 //! body or the upgraded connection (exec, console, events) has no time limit.
 
@@ -25,12 +25,12 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 /// Time limit for connecting to another member, handshakes included.
-const CONNECT: Duration = Duration::from_secs(3);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 /// Interval at which a request without an answer checks whether the member is offline. A member that has just come back
 /// is still marked offline and has this long to answer.
-const CHECK: Duration = Duration::from_secs(5);
+const OFFLINE_CHECK_INTERVAL: Duration = Duration::from_secs(5);
 /// Largest JSON answer, in bytes.
-const LARGEST: usize = 64 << 20;
+const MAX_RESPONSE_SIZE: usize = 64 << 20;
 
 /// Sends requests to other members.
 #[derive(Debug)]
@@ -64,7 +64,7 @@ impl PeerClient {
     /// Replaces the identity, and returns once no handshake presents the old one.
     pub(crate) async fn replace_identity(&self, tls: Arc<rustls::ClientConfig>) {
         self.identify(tls);
-        self.handshakes.wait_for_earlier(CONNECT).await;
+        self.handshakes.wait_for_earlier(CONNECT_TIMEOUT).await;
     }
 
     /// Sends `request`, whose URI is a path, and returns the head of the answer; the body streams.
@@ -83,7 +83,7 @@ impl PeerClient {
         let _handshake = self.handshakes.begin();
         let tls = self.tls.load_full().ok_or_else(|| gone("this node is not part of a cluster".into()))?;
         let name = basalt_raft::pki::node_server_name(node);
-        let opened = https::open(&member.announced.cluster_address, name, tls, CONNECT).await;
+        let opened = https::open(&member.announced.cluster_address, name, tls, CONNECT_TIMEOUT).await;
         let (sender, driver) = opened.map_err(|e| gone(cause(&e)))?;
         self.supervisor.spawn("peer connection", OnExit::Log, async move {
             if let Err(error) = driver.with_upgrades().await {
@@ -107,7 +107,7 @@ impl PeerClient {
         };
         tokio::select! {
             answer = exchange => answer.map_err(|e| unreachable(name, &cause(&e))),
-            () = self.offline(*node) => Err(unreachable(name, "it went offline before it answered")),
+            () = self.until_offline(*node) => Err(unreachable(name, "it went offline before it answered")),
         }
     }
 
@@ -116,9 +116,9 @@ impl PeerClient {
         self.cluster.view().members.get(&node).map_or_else(|| node.to_string(), |member| member.name.to_string())
     }
 
-    async fn offline(&self, node: NodeId) {
+    async fn until_offline(&self, node: NodeId) {
         loop {
-            tokio::time::sleep(CHECK).await;
+            tokio::time::sleep(OFFLINE_CHECK_INTERVAL).await;
             if !self.cluster.view().online(node) {
                 return;
             }
@@ -126,9 +126,6 @@ impl PeerClient {
     }
 
     /// Sends `body` as JSON and returns the head of the answer; the answer's body streams.
-    ///
-    /// # Errors
-    /// As for [`PeerClient::send`].
     pub async fn post<T: Serialize + Sync>(
         &self,
         node: NodeId,
@@ -139,18 +136,12 @@ impl PeerClient {
     }
 
     /// Sends a GET and returns the head of the answer; the answer's body streams.
-    ///
-    /// # Errors
-    /// As for [`PeerClient::send`].
     pub async fn get(&self, node: NodeId, path: &str) -> Result<Response<Incoming>, PortError> {
         let request = Request::get(path).body(Body::empty()).map_err(|e| PortError::Internal(e.to_string()))?;
         self.send(node, request).await
     }
 
     /// Sends a GET and parses the JSON answer; takes at most `deadline`.
-    ///
-    /// # Errors
-    /// There is no answer in time, or it is not usable.
     pub async fn get_json<T: DeserializeOwned>(
         &self,
         node: NodeId,
@@ -158,12 +149,12 @@ impl PeerClient {
         deadline: Duration,
     ) -> Result<T, PortError> {
         let exchange = async {
-            let answer = succeeded(node, self.get(node, path).await?)?;
-            let body = axum::body::to_bytes(Body::new(answer.into_body()), LARGEST).await;
+            let answer = check_success(node, self.get(node, path).await?)?;
+            let body = axum::body::to_bytes(Body::new(answer.into_body()), MAX_RESPONSE_SIZE).await;
             let body = body.map_err(|e| PortError::Unavailable(chain(&e)))?;
             serde_json::from_slice(&body).map_err(|e| PortError::Internal(e.to_string()))
         };
-        tokio::time::timeout(deadline, exchange).await.map_err(|_| late(node))?
+        tokio::time::timeout(deadline, exchange).await.map_err(|_| timeout_error(node))?
     }
 }
 
@@ -174,7 +165,7 @@ pub(super) fn post_json(path: &str, body: &impl Serialize) -> Result<Request<Bod
     request.map_err(|e| PortError::Internal(e.to_string()))
 }
 
-/// Says why a connection has failed. The TLS library explains one that was cut off to programmers.
+/// Describes why a connection failed. Replaces the TLS library's text for a cut connection, which is for programmers.
 pub(super) fn cause(error: &(dyn std::error::Error + 'static)) -> String {
     let mut causes = std::iter::successors(Some(error), |&error| error.source());
     let is_end = |error: &std::io::Error| error.kind() == std::io::ErrorKind::UnexpectedEof;
@@ -189,7 +180,7 @@ fn unreachable(name: &MemberName, why: &str) -> PortError {
     PortError::Unavailable(format!("member {name} cannot be reached: {why}"))
 }
 
-fn succeeded(node: NodeId, answer: Response<Incoming>) -> Result<Response<Incoming>, PortError> {
+fn check_success(node: NodeId, answer: Response<Incoming>) -> Result<Response<Incoming>, PortError> {
     if answer.status().is_success() {
         Ok(answer)
     } else {
@@ -197,12 +188,12 @@ fn succeeded(node: NodeId, answer: Response<Incoming>) -> Result<Response<Incomi
     }
 }
 
-fn late(node: NodeId) -> PortError {
+fn timeout_error(node: NodeId) -> PortError {
     PortError::Unavailable(format!("member {node} did not answer in time"))
 }
 
 /// Removes headers that apply to a single connection. `Upgrade` and its `Connection` stay if the request is an upgrade.
-fn strip(headers: &mut http::HeaderMap, upgrading: bool) {
+fn strip_hop_headers(headers: &mut http::HeaderMap, upgrading: bool) {
     let keep_alive = HeaderName::from_static("keep-alive");
     for name in [&TRANSFER_ENCODING, &keep_alive] {
         headers.remove(name);
@@ -221,14 +212,14 @@ impl Peers for PeerClient {
         let path = head.uri.path_and_query().map_or("/", |p| p.as_str()).to_owned();
         head.uri = path.parse().map_err(|_| PortError::Invalid("the path cannot be forwarded".into()))?;
         head.version = http::Version::HTTP_11;
-        strip(&mut head.headers, upgrading);
+        strip_hop_headers(&mut head.headers, upgrading);
         let answer = self.send(node, Request::from_parts(head, body)).await?;
         let (mut head, body) = answer.into_parts();
         if head.status == StatusCode::SWITCHING_PROTOCOLS {
             // The API connects the client's connection to the member's, which is in the extensions.
             return Ok(Response::from_parts(head, Body::empty()));
         }
-        strip(&mut head.headers, false);
+        strip_hop_headers(&mut head.headers, false);
         Ok(Response::from_parts(head, Body::new(body)))
     }
 }

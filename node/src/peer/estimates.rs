@@ -13,7 +13,7 @@ use basalt_transfer::volume::{StandbyCopy, VolumeSender};
 
 use super::VOLUMES;
 use super::client::PeerClient;
-use super::volumes::MEASURING;
+use super::volumes::MEASURE_TIMEOUT;
 
 /// Time limit for the description of a standby copy.
 const DEADLINE: Duration = Duration::from_secs(5);
@@ -26,7 +26,7 @@ pub struct Estimates {
     pub clock: Clock,
 }
 
-/// Serves the estimates for this member's volumes, and what it has in standby copies.
+/// Serves the estimates for this member's volumes, and the descriptions of its standby copies.
 pub fn routes(estimates: Estimates) -> Router {
     async fn estimate(
         State(estimates): State<Estimates>,
@@ -40,7 +40,7 @@ pub fn routes(estimates: Estimates) -> Router {
     ) -> Json<Option<StandbyCopy>> {
         let view = sender.cluster.view();
         let me = sender.cluster.standing().me;
-        Json(StandbyCopy::find((&view, &sender.pools), (me, Moment::now(&clock)), id, &pool).await)
+        Json(StandbyCopy::find(&view, &sender.pools, me, Moment::now(&clock), id, &pool).await)
     }
     async fn least_size(State(estimates): State<Estimates>, Path(id): Path<VolumeId>) -> Json<Option<u64>> {
         Json(estimates.local_least_size(id).await)
@@ -54,12 +54,15 @@ pub fn routes(estimates: Estimates) -> Router {
 
 impl Estimates {
     /// Estimates the move of any volume to a pool of a member. `None` if its owner does not answer.
-    pub async fn bytes(&self, id: VolumeId, (to, pool): (NodeId, &PoolName)) -> Option<u64> {
+    pub async fn bytes(&self, id: VolumeId, to: NodeId, pool: &PoolName) -> Option<u64> {
         let owner = self.sender.cluster.view().volume_owner(id)?;
         if owner == self.sender.cluster.standing().me {
             return self.local(id, to, pool).await;
         }
-        self.peers.get_json(owner, &format!("{VOLUMES}/{id}/estimate/{to}/{pool}"), MEASURING).await.unwrap_or(None)
+        self.peers
+            .get_json(owner, &format!("{VOLUMES}/{id}/estimate/{to}/{pool}"), MEASURE_TIMEOUT)
+            .await
+            .unwrap_or(None)
     }
 
     /// Returns the smallest size that the root disk of any instance can get. `None` if its owner does not answer.
@@ -68,7 +71,7 @@ impl Estimates {
         if owner == self.sender.cluster.standing().me {
             return self.local_least_size(id).await;
         }
-        self.peers.get_json(owner, &format!("{VOLUMES}/{id}/least-size"), MEASURING).await.unwrap_or(None)
+        self.peers.get_json(owner, &format!("{VOLUMES}/{id}/least-size"), MEASURE_TIMEOUT).await.unwrap_or(None)
     }
 
     async fn local_least_size(&self, id: VolumeId) -> Option<u64> {

@@ -2,7 +2,7 @@
 //! Neither is written to the Raft log. The answer has the member's lease on its guests.
 //!
 //! In a large cluster, members that do not vote wait for a longer [`health::interval`], but only while they have a lease
-//! from the present leader: a new one hears from all of them within a [`BEAT`].
+//! from the present leader: a new one hears from all of them within a [`HEARTBEAT_INTERVAL`].
 
 pub(crate) mod callback;
 pub mod unheard;
@@ -16,7 +16,7 @@ use axum::extract::{Extension, State};
 use axum::response::{IntoResponse, Response};
 use axum::routing::post;
 use axum::{Json, Router};
-use basalt_controller::health::{self, BEAT, Heartbeats, threshold};
+use basalt_controller::health::{self, HEARTBEAT_INTERVAL, Heartbeats, threshold};
 use basalt_migration::lease::Leases;
 use basalt_migration::lease::rules::{self, Grant};
 use basalt_model::level::FEATURE_LEVEL;
@@ -33,9 +33,9 @@ use super::client::{Connection, PeerClient, post_json};
 
 /// Longest time that the leader may take to answer, and pause before the next attempt after a failure or without a lease.
 const TIMEOUT: Duration = Duration::from_secs(2);
-const RETRY: Duration = Duration::from_millis(250);
+const RETRY_DELAY: Duration = Duration::from_millis(250);
 /// Largest answer of the leader, in bytes.
-const LARGEST: usize = 4 << 10;
+const MAX_RESPONSE_SIZE: usize = 4 << 10;
 
 /// One heartbeat.
 #[derive(Debug, Clone, Serialize, Deserialize)]
@@ -78,7 +78,8 @@ pub async fn run(
     cluster: Arc<dyn Cluster>,
     peers: Arc<PeerClient>,
     space: Arc<PoolSpace>,
-    (heartbeats, leases): (Arc<Heartbeats>, Arc<Leases>),
+    heartbeats: Arc<Heartbeats>,
+    leases: Arc<Leases>,
     shutdown: Shutdown,
 ) {
     tokio::select! {
@@ -89,7 +90,7 @@ pub async fn run(
 }
 
 async fn send(cluster: &dyn Cluster, peers: &PeerClient, space: &PoolSpace, heartbeats: &Heartbeats, leases: &Leases) {
-    let mut tick = tokio::time::interval(BEAT);
+    let mut tick = tokio::time::interval(HEARTBEAT_INTERVAL);
     tick.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
     let mut connection = None;
     let mut renewed = None;
@@ -101,14 +102,14 @@ async fn send(cluster: &dyn Cluster, peers: &PeerClient, space: &PoolSpace, hear
         leases.grants().follow(length, Instant::now());
         leases.grants().note_running(Instant::now());
         let standing = cluster.standing();
-        // Half a tick less, as ticks are not exact.
-        let is_recent = |at: Duration| asked.saturating_sub(at) < health::interval(&view) - BEAT / 2;
+        // Subtract half a tick, because ticks are not exact.
+        let is_recent = |at: Duration| asked.saturating_sub(at) < health::interval(&view) - HEARTBEAT_INTERVAL / 2;
         if renewed.is_some_and(|(term, at)| term == standing.term && is_recent(at))
             && !standing.voters.contains(&standing.me)
         {
             continue;
         }
-        // Never wait for the host here: silence would count as being offline.
+        // Use cached values only: blocking on the host here would make this member appear offline.
         let beat = Beat::of_host(space.free());
         heartbeats.record(standing.me, beat.clone().into());
         // A handshake for each heartbeat of a thousand members would take half a core of the leader. Voters reconnect,
@@ -121,13 +122,13 @@ async fn send(cluster: &dyn Cluster, peers: &PeerClient, space: &PoolSpace, hear
             Some(leader) if leader == standing.me => leases.grant(standing.me, &standing),
             // Several attempts have to fit into a lease.
             Some(leader) => {
-                match timeout((length / 5).min(TIMEOUT), ask(peers, leader, &mut connection, &beat)).await {
+                match timeout((length / 5).min(TIMEOUT), send_heartbeat(peers, leader, &mut connection, &beat)).await {
                     Ok(Ok(granted)) => granted,
                     failed => {
                         if let Ok(Err(error)) = failed {
                             tracing::debug!(%error, "cannot send a heartbeat to the leader");
                         }
-                        tick.reset_after(RETRY);
+                        tick.reset_after(RETRY_DELAY);
                         None
                     }
                 }
@@ -138,14 +139,14 @@ async fn send(cluster: &dyn Cluster, peers: &PeerClient, space: &PoolSpace, hear
             granted.filter(|grant| Duration::from_millis(grant.length_ms) >= length).map(|_| (standing.term, asked));
         match granted {
             Some(grant) => leases.renew(grant, asked),
-            // The next leader grants some in a moment.
-            None => tick.reset_after(RETRY),
+            // Retry soon: a new leader starts to grant leases within moments.
+            None => tick.reset_after(RETRY_DELAY),
         }
     }
 }
 
-/// Sends a heartbeat. Returns the lease that the leader grants, if it does. Only a connection that has worked is `kept`.
-async fn ask(
+/// Sends a heartbeat, and returns the lease that the leader grants, if any. A working connection is left in `kept`.
+async fn send_heartbeat(
     peers: &PeerClient,
     leader: NodeId,
     kept: &mut Option<Connection>,
@@ -156,14 +157,14 @@ async fn ask(
         None => peers.connect(leader).await?,
     };
     let (head, body) = peers.send_over(&mut connection, post_json(super::HEARTBEAT, beat)?).await?.into_parts();
-    let body = axum::body::to_bytes(Body::new(body), LARGEST).await;
+    let body = axum::body::to_bytes(Body::new(body), MAX_RESPONSE_SIZE).await;
     let body = body.map_err(|error| PortError::Unavailable(chain(&error)))?;
-    // The certificate with which it was opened may have been replaced since.
+    // Drop a refused connection: its certificate may have been replaced since it was opened.
     if head.status != StatusCode::FORBIDDEN {
         *kept = Some(connection);
     }
     if head.status != StatusCode::OK {
-        // A new leader grants none at first.
+        // A new leader grants no leases at first.
         return Ok(None);
     }
     serde_json::from_slice(&body).map(Some).map_err(|error| PortError::Internal(error.to_string()))

@@ -27,7 +27,7 @@ pub fn routes(store: Arc<Store>) -> Router {
     Router::new().route(&format!("{}/{{id}}", super::HISTORY), get(export)).with_state(store)
 }
 
-/// Asks other members.
+/// Fetches usage history from other members.
 #[derive(Debug)]
 pub struct PeerHistory(pub Arc<PeerClient>);
 

@@ -20,7 +20,7 @@ use tokio_util::io::ReaderStream;
 use super::client::PeerClient;
 
 /// Time limit for the head of the answer and for each chunk. After a timeout, the next member with the image is tried.
-const CHUNK: Duration = Duration::from_secs(20);
+const CHUNK_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// Serves this member's image files.
 pub fn routes(store: ImageStore) -> Router {
@@ -68,7 +68,7 @@ impl Fetch for PeerFetch {
 impl PeerFetch {
     async fn copy(&self, image: &Image, from: NodeId, part: &str, import: &mut Import) -> Result<(), String> {
         let path = format!("{}/{}/{part}", super::IMAGES, image.fingerprint);
-        let answer = tokio::time::timeout(CHUNK, self.0.get(from, &path)).await;
+        let answer = tokio::time::timeout(CHUNK_TIMEOUT, self.0.get(from, &path)).await;
         let answer = answer.map_err(|_| stalled(image, from))?.map_err(|e| basalt_runtime::chain(&e))?;
         if answer.status() != StatusCode::OK {
             return Err(format!(
@@ -79,7 +79,7 @@ impl PeerFetch {
         }
         let mut chunks = Body::new(answer.into_body()).into_data_stream();
         loop {
-            match tokio::time::timeout(CHUNK, chunks.next()).await {
+            match tokio::time::timeout(CHUNK_TIMEOUT, chunks.next()).await {
                 Err(_) => return Err(stalled(image, from)),
                 Ok(None) => return Ok(()),
                 Ok(Some(Err(error))) => return Err(format!("member {from}: {error}")),

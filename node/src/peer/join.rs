@@ -32,7 +32,7 @@ use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 
 /// Largest request, in bytes, and the time that it may take to arrive: anybody can send one.
-const LARGEST: usize = 16 * 1024;
+const MAX_REQUEST_SIZE: usize = 16 * 1024;
 const DEADLINE: Duration = Duration::from_secs(30);
 
 /// Request of a joiner.
@@ -82,7 +82,7 @@ pub fn routes(admission: Admission) -> Router {
             }
         }
     }
-    Router::new().route(super::JOIN, post(join)).layer(DefaultBodyLimit::max(LARGEST)).with_state(admission)
+    Router::new().route(super::JOIN, post(join)).layer(DefaultBodyLimit::max(MAX_REQUEST_SIZE)).with_state(admission)
 }
 
 type Refusal = (StatusCode, String);

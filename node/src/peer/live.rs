@@ -15,7 +15,7 @@ use futures_util::future::join_all;
 use super::client::PeerClient;
 
 /// Cached answers younger than this are reused.
-const FRESH: Duration = Duration::from_secs(2);
+const CACHE_LIFETIME: Duration = Duration::from_secs(2);
 /// Time limit for an answer. For a member that takes longer, the last known states are shown.
 const DEADLINE: Duration = Duration::from_millis(500);
 
@@ -54,13 +54,13 @@ impl PeerLiveStates {
         let me = self.cluster.standing().me;
         let ask = |node: &NodeId| {
             let reported = self.reported.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
-            reported.get(node).is_none_or(|(at, _)| at.elapsed() > FRESH)
+            reported.get(node).is_none_or(|(at, _)| at.elapsed() > CACHE_LIFETIME)
         };
         let members: BTreeSet<NodeId> = view.members.keys().copied().filter(|node| *node != me).collect();
         join_all(members.iter().filter(|node| ask(node) && view.online(**node)).map(|node| self.ask(*node))).await;
         let mut reported = self.reported.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
         reported.retain(|node, _| members.contains(node));
-        of_owners(&view, &reported)
+        from_current_owners(&view, &reported)
     }
 
     async fn ask(&self, node: NodeId) {
@@ -76,7 +76,7 @@ impl PeerLiveStates {
 }
 
 /// Omits members' reports on guests that now have another owner: a lost member cannot retract them.
-fn of_owners(state: &ClusterState, reported: &BTreeMap<NodeId, Reported>) -> BTreeMap<InstanceId, LiveState> {
+fn from_current_owners(state: &ClusterState, reported: &BTreeMap<NodeId, Reported>) -> BTreeMap<InstanceId, LiveState> {
     let owner = |id: &InstanceId| Some(state.instances.get(id)?.placement.owner()?.0);
     let mut all = BTreeMap::new();
     for (node, (_, states)) in reported {
@@ -103,7 +103,7 @@ mod tests {
         });
         let mut state = ClusterState::default();
         state.instances.insert(web.id, web.clone());
-        let shown = of_owners(&state, &BTreeMap::from(reported));
+        let shown = from_current_owners(&state, &BTreeMap::from(reported));
         assert_eq!(shown.get(&web.id).map(|live| live.pid), Some(11));
     }
 }

@@ -1,5 +1,4 @@
-//! Ages of standby copies, for users who ask another member than those that keep them. Also the requests of
-//! keepers for the states of a group.
+//! Reports the ages of standby copies to other members, and serves the keepers' requests for snapshots of a group.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -37,7 +36,7 @@ pub fn routes(cluster: Arc<dyn Cluster>, pools: Arc<Pools>, clock: Clock) -> Rou
     Router::new().route(super::STANDBYS, get(all)).with_state((cluster, pools, clock))
 }
 
-/// Takes the states of this member's groups for their keepers.
+/// Serves the requests of keepers to take the snapshots of a group that this member owns.
 pub fn capture_routes(agent: AgentSource, supervisor: Supervisor) -> Router {
     async fn capture(
         State((agent, supervisor)): State<(AgentSource, Supervisor)>,

@@ -44,7 +44,7 @@ pub fn routes(sessions: Arc<Sessions>, supervisor: Supervisor) -> Router {
     Router::new().route(super::STREAMS, get(open)).with_state(Service { sessions, supervisor })
 }
 
-/// The way to the volumes of another member.
+/// A link to the transfer sessions of another member.
 #[derive(Debug)]
 pub(super) struct PeerLink {
     pub(super) peers: Arc<PeerClient>,

@@ -16,14 +16,14 @@ use super::client::PeerClient;
 
 /// Time limit for an answer.
 const DEADLINE: Duration = Duration::from_millis(500);
-/// The same for rounds: their number is asked for once more at the end, and a busy member is no reason to lose it.
+/// Time limit for an answer about rounds. It is longer, so that a busy member does not lose the final count.
 const ROUNDS_DEADLINE: Duration = Duration::from_secs(2);
 
 /// Volumes, each with bytes done, bytes in total, and milliseconds since the start, as sent between members.
 type Reported = Vec<(VolumeId, (u64, u64, u64))>;
 
 /// Volumes, each with the number of rounds in which it was copied, and the milliseconds that the last one took.
-type Counted = Vec<(VolumeId, (u64, u64))>;
+type RoundCounts = Vec<(VolumeId, (u64, u64))>;
 
 fn milliseconds(time: Duration) -> u64 {
     u64::try_from(time.as_millis()).unwrap_or(u64::MAX)
@@ -35,7 +35,7 @@ pub fn routes(pools: Arc<Pools>) -> Router {
         let reported = |transfer: Transfer| (transfer.done, transfer.total, milliseconds(transfer.took));
         Json(pools.transfers.all().into_iter().map(|(volume, transfer)| (volume, reported(transfer))).collect())
     }
-    async fn rounds(State(pools): State<Arc<Pools>>) -> Json<Counted> {
+    async fn rounds(State(pools): State<Arc<Pools>>) -> Json<RoundCounts> {
         let reported = |rounds: Rounds| (rounds.count, milliseconds(rounds.last));
         Json(pools.transfers.rounds().into_iter().map(|(volume, rounds)| (volume, reported(rounds))).collect())
     }
@@ -44,7 +44,7 @@ pub fn routes(pools: Arc<Pools>) -> Router {
 
 /// Asks a member for the rounds in which it copies a volume, or has just copied it. `None` if it does not answer.
 pub(super) async fn rounds(peers: &PeerClient, node: NodeId, volume: VolumeId) -> Option<Rounds> {
-    let reported = peers.get_json::<Counted>(node, super::ROUNDS, ROUNDS_DEADLINE).await.ok()?;
+    let reported = peers.get_json::<RoundCounts>(node, super::ROUNDS, ROUNDS_DEADLINE).await.ok()?;
     let counted = reported.into_iter().find(|(reported, _)| *reported == volume);
     let (count, last) = counted.map(|(_, counted)| counted).unwrap_or_default();
     Some(Rounds { count, last: Duration::from_millis(last) })

@@ -13,22 +13,19 @@ use hyper_util::rt::TokioIo;
 
 use super::client::PeerClient;
 
-/// Accepts a request for a connection that speaks `protocol`. Returns the answer, and what becomes the connection.
+/// Accepts a request for a connection that speaks `protocol`. Returns the response, and the pending upgrade.
 pub(super) fn accept(mut request: Request<Body>, protocol: &'static str) -> (Response, Option<OnUpgrade>) {
     let asked = request.headers().get(UPGRADE).is_some_and(|value| value.as_bytes() == protocol.as_bytes());
-    match request.extensions_mut().remove::<OnUpgrade>().filter(|_| asked) {
-        Some(upgrade) => {
+    match request.extensions_mut().remove::<OnUpgrade>() {
+        Some(upgrade) if asked => {
             let headers = [(CONNECTION, "Upgrade"), (UPGRADE, protocol)];
             ((StatusCode::SWITCHING_PROTOCOLS, headers).into_response(), Some(upgrade))
         }
-        None => ((StatusCode::BAD_REQUEST, "a connection upgrade is required").into_response(), None),
+        Some(_) | None => ((StatusCode::BAD_REQUEST, "a connection upgrade is required").into_response(), None),
     }
 }
 
-/// Opens a connection to another member.
-///
-/// # Errors
-/// The member cannot be reached, or refuses.
+/// Opens an upgraded connection to another member.
 pub(super) async fn open(
     peers: &PeerClient,
     node: NodeId,

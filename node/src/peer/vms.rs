@@ -25,10 +25,10 @@ use super::{transfers, upgrade};
 
 /// Name of the protocol that follows the upgrade.
 const PROTOCOL: &str = "basalt-machine";
-/// Last part of the address of a VM's hardware.
+/// Last path segment of the route for a VM's hardware.
 const HARDWARE: &str = "hardware";
 /// Longest description or refusal, in bytes.
-const LONGEST: usize = 1 << 20;
+const MAX_RESPONSE_SIZE: usize = 1 << 20;
 
 /// Returns this member's agent once there is one.
 pub type AgentSource = Arc<dyn Fn() -> Option<Arc<Agent>> + Send + Sync>;
@@ -40,7 +40,7 @@ struct Service {
 }
 
 fn refusal(why: &StepError) -> Response {
-    let status = if why.passes() { StatusCode::SERVICE_UNAVAILABLE } else { StatusCode::CONFLICT };
+    let status = if why.is_transient() { StatusCode::SERVICE_UNAVAILABLE } else { StatusCode::CONFLICT };
     (status, why.to_string()).into_response()
 }
 
@@ -76,7 +76,7 @@ pub fn routes(agent: AgentSource, supervisor: Supervisor) -> Router {
             match upgrade.await {
                 Ok(connection) => {
                     let migration_id = OutgoingId { id, target_epoch: Epoch(epoch) };
-                    vm::depart(agent, migration_id, line, Box::new(TokioIo::new(connection)));
+                    vm::accept_connection(agent, migration_id, line, Box::new(TokioIo::new(connection)));
                 }
                 Err(error) => tracing::debug!(%error, "the migration target disconnected"),
             }
@@ -100,10 +100,10 @@ fn path(OutgoingId { id, target_epoch }: OutgoingId) -> String {
 
 impl PeerVms {
     /// Asks a member for a text. `None` if it has none.
-    async fn ask(&self, owner: NodeId, path: &str) -> Result<Option<String>, StepError> {
+    async fn get_text(&self, owner: NodeId, path: &str) -> Result<Option<String>, StepError> {
         let answer = self.0.get(owner, path).await.map_err(|error| StepError::PeerGone(chain(&error)))?;
         let status = answer.status();
-        let text = axum::body::to_bytes(Body::new(answer.into_body()), LONGEST).await;
+        let text = axum::body::to_bytes(Body::new(answer.into_body()), MAX_RESPONSE_SIZE).await;
         let text = text.map_err(|error| StepError::PeerGone(chain(&error)))?;
         let text = String::from_utf8_lossy(&text).into_owned();
         match status {
@@ -118,11 +118,11 @@ impl PeerVms {
 #[async_trait]
 impl VmTransport for PeerVms {
     async fn hardware(&self, owner: NodeId, migration_id: OutgoingId) -> Result<Option<String>, StepError> {
-        self.ask(owner, &format!("{}/{HARDWARE}", path(migration_id))).await
+        self.get_text(owner, &format!("{}/{HARDWARE}", path(migration_id))).await
     }
 
     async fn describe(&self, owner: NodeId, migration_id: OutgoingId) -> Result<String, StepError> {
-        let described = self.ask(owner, &path(migration_id)).await?;
+        let described = self.get_text(owner, &path(migration_id)).await?;
         described.ok_or_else(|| StepError::PeerGone(format!("member {owner} did not return the VM's description")))
     }
 

@@ -21,11 +21,11 @@ use super::client::PeerClient;
 use super::streams::PeerLink;
 
 /// Timeout for measuring a volume: its owner may have to scan every file.
-pub(super) const MEASURING: Duration = Duration::from_secs(60);
+pub(super) const MEASURE_TIMEOUT: Duration = Duration::from_secs(60);
 /// Timeout for the snapshots of a group: its owner may have to wait for the volumes.
-const CAPTURING: Duration = Duration::from_secs(300);
+const CAPTURE_TIMEOUT: Duration = Duration::from_secs(300);
 /// Maximum length of a refusal's text, in bytes.
-const REFUSAL: usize = 64 << 10;
+const MAX_REFUSAL_SIZE: usize = 64 << 10;
 
 /// Serves the usage of this member's volumes.
 pub fn routes(volume_sender: Arc<VolumeSender>) -> Router {
@@ -45,7 +45,7 @@ pub struct PeerVolumes(pub Arc<PeerClient>);
 #[async_trait]
 impl VolumeTransport for PeerVolumes {
     async fn usage(&self, owner: NodeId, id: VolumeId) -> Option<u64> {
-        self.0.get_json(owner, &format!("{}/{id}/usage", super::VOLUMES), MEASURING).await.ok()
+        self.0.get_json(owner, &format!("{}/{id}/usage", super::VOLUMES), MEASURE_TIMEOUT).await.ok()
     }
 
     async fn capture(&self, owner: NodeId, request: &RoundRequest) -> Result<(), StepError> {
@@ -54,10 +54,11 @@ impl VolumeTransport for PeerVolumes {
             if answer.status() == StatusCode::OK {
                 return Ok(());
             }
-            let text = axum::body::to_bytes(Body::new(answer.into_body()), REFUSAL).await.unwrap_or_default();
+            let text = axum::body::to_bytes(Body::new(answer.into_body()), MAX_REFUSAL_SIZE).await.unwrap_or_default();
             Err(String::from_utf8_lossy(&text).into_owned())
         };
-        let taken = tokio::time::timeout(CAPTURING, exchange).await.unwrap_or_else(|_| Err("it timed out".to_owned()));
+        let taken =
+            tokio::time::timeout(CAPTURE_TIMEOUT, exchange).await.unwrap_or_else(|_| Err("it timed out".to_owned()));
         taken.map_err(|why| StepError::PeerGone(format!("its member took no snapshots: {why}")))
     }
 

@@ -13,7 +13,7 @@ use super::plan::Step;
 /// How long a member may take for one step.
 const TIMEOUT: Duration = Duration::from_secs(120);
 
-/// Returns what has failed.
+/// Executes the steps, and returns the messages of those that failed.
 pub(super) async fn execute(cluster: &dyn Cluster, steps: Vec<Step>) -> Vec<String> {
     let mut failures = Vec::new();
     for step in steps {
@@ -21,7 +21,7 @@ pub(super) async fn execute(cluster: &dyn Cluster, steps: Vec<Step>) -> Vec<Stri
             Step::Propose(command) => match cluster.propose(*command).await {
                 Ok(_) => None,
                 Err(ProposeError::Rejected(why)) => Some(why.to_string()),
-                // Nothing else would get through either.
+                // Without a working cluster, the remaining commands would fail, too.
                 Err(error) => {
                     failures.push(chain(&error));
                     return failures;
@@ -34,7 +34,7 @@ pub(super) async fn execute(cluster: &dyn Cluster, steps: Vec<Step>) -> Vec<Stri
     failures
 }
 
-/// Waits for a member. Returns why that was in vain.
+/// Waits until a member has completed a step. Returns the reason if it failed or timed out.
 async fn wait(cluster: &dyn Cluster, step: &Step) -> Option<String> {
     let settled = async {
         let mut view = cluster.view();
@@ -45,10 +45,10 @@ async fn wait(cluster: &dyn Cluster, step: &Step) -> Option<String> {
             view = cluster.changed_since(view.version).await;
         }
     };
-    tokio::time::timeout(TIMEOUT, settled).await.unwrap_or_else(|_| Some(late(&cluster.view(), step)))
+    tokio::time::timeout(TIMEOUT, settled).await.unwrap_or_else(|_| Some(timeout_message(&cluster.view(), step)))
 }
 
-/// Returns what has come of a step; `None` while nobody can say.
+/// Returns the result of a step; `None` while it is pending.
 fn outcome(view: &StateView, step: &Step) -> Option<Result<(), String>> {
     match step {
         Step::Propose(_) => Some(Ok(())),
@@ -58,7 +58,10 @@ fn outcome(view: &StateView, step: &Step) -> Option<Result<(), String>> {
         },
         Step::Instance(id) => {
             let Some(instance) = view.instances.get(id) else { return Some(Ok(())) };
-            let report = instance.current_report().filter(|_| instance.settled())?;
+            let report = instance.current_report()?;
+            if !instance.settled() {
+                return None;
+            }
             match (&report.reason, report.phase) {
                 (Some(reason), Phase::Failed) => Some(Err(format!("instance {}: {reason}", instance.name))),
                 (_, _) => Some(Ok(())),
@@ -67,7 +70,7 @@ fn outcome(view: &StateView, step: &Step) -> Option<Result<(), String>> {
     }
 }
 
-fn late(view: &StateView, step: &Step) -> String {
+fn timeout_message(view: &StateView, step: &Step) -> String {
     let what = match step {
         Step::Propose(_) => "a change".to_owned(),
         Step::Pool(name, _) => format!("storage pool {name}"),

@@ -1,7 +1,8 @@
-//! Keeps the records in this member's volumes as the cluster's state is.
+//! Keeps the recovery records in this member's volumes in sync with the cluster state.
 //!
-//! A change is written within seconds, if there are not many at once. What was written is remembered by its digest, also
-//! across a restart, so that volumes are not mounted just to look at their records. A clean stop writes what is still due.
+//! A change is written within seconds, unless there are many at once. The digests of the written records are stored
+//! across restarts, so that volumes are not mounted just to read their records. A clean stop writes the pending
+//! records.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
@@ -20,23 +21,23 @@ use sha2::{Digest, Sha256};
 
 use super::record::{Due, Record};
 
-/// Shortest time between two rounds, so that one covers what a new instance goes through.
-const PAUSE: Duration = Duration::from_secs(2);
-/// Each record is synced to the disk, which others wait for, too: this may take one part in so many of the time, however
-/// many volumes and snapshots there are.
-const SHARE: u32 = 50;
+/// Shortest time between two rounds, so that one round covers all the changes of a new instance.
+const ROUND_INTERVAL: Duration = Duration::from_secs(2);
+/// After each record, rest for this multiple of the time that it took, up to `LONGEST_REST`. Each record is synced,
+/// which delays other disk I/O.
+const REST_FACTOR: u32 = 50;
 const LONGEST_REST: Duration = Duration::from_secs(1);
-/// How long to wait for a change before looking again.
+/// How long to wait for a state change before the next round.
 const TIMEOUT: Duration = Duration::from_secs(600);
-/// Time until a volume that was busy, or whose pool was away or full, is tried again.
-const RETRY: Duration = Duration::from_secs(30);
+/// Delay before retrying a volume that was busy, or whose pool was unavailable or full.
+const RETRY_DELAY: Duration = Duration::from_secs(30);
 /// How long a round waits for a volume that is being copied or restored.
-const EXPORTED: Duration = Duration::from_millis(200);
+const LOCK_TIMEOUT: Duration = Duration::from_millis(200);
 /// How often the digests are stored.
-const STORE: Duration = Duration::from_secs(600);
+const DIGEST_SAVE_INTERVAL: Duration = Duration::from_secs(600);
 /// Longest time by which the last round delays a stop of the agent.
 pub const LAST_ROUND: Duration = Duration::from_secs(3);
-const FILE: &str = "volume-records.json";
+const DIGESTS_FILE: &str = "volume-records.json";
 
 /// The records of one member.
 #[derive(Debug)]
@@ -48,34 +49,34 @@ pub struct Records {
     /// Digests of the records that the volumes have.
     written: BTreeMap<VolumeId, String>,
     /// Volumes whose record could not be written yet.
-    late: BTreeSet<VolumeId>,
+    pending: BTreeSet<VolumeId>,
 }
 
 impl Records {
-    /// Reads what was written before a restart. Without that, all records are written again.
+    /// Loads the digests stored before a restart. Without them, all records are written again.
     pub fn new(me: NodeId, cluster: Arc<dyn Cluster>, pools: Arc<Pools>) -> Self {
         let state_dir = pools.host().state_dir.clone();
-        let stored = fs::read(state_dir.join(FILE)).unwrap_or_default();
+        let stored = fs::read(state_dir.join(DIGESTS_FILE)).unwrap_or_default();
         let written = serde_json::from_slice(&stored).unwrap_or_default();
-        Records { me, cluster, pools, state_dir, written, late: BTreeSet::new() }
+        Records { me, cluster, pools, state_dir, written, pending: BTreeSet::new() }
     }
 
-    /// Runs until `shutdown`, which should come after the last request, and holds it open for the last round.
+    /// Runs until `shutdown`, which should come after the last request, and delays it for one last round.
     pub async fn run(mut self, shutdown: Shutdown) {
         let _guard = shutdown.guard("records of volumes");
         let mut seen = StateView::default();
         let mut stored = Instant::now();
         while !shutdown.is_cancelled() {
             let view = self.cluster.view();
-            self.follow(&seen, &view, &shutdown).await;
+            self.write_changed(&seen, &view, &shutdown).await;
             seen = view.clone();
-            if stored.elapsed() > STORE {
+            if stored.elapsed() > DIGEST_SAVE_INTERVAL {
                 self.store().await;
                 stored = Instant::now();
             }
-            let time_limit = if self.late.is_empty() { TIMEOUT } else { RETRY };
+            let time_limit = if self.pending.is_empty() { TIMEOUT } else { RETRY_DELAY };
             let due = async {
-                tokio::time::sleep(PAUSE).await;
+                tokio::time::sleep(ROUND_INTERVAL).await;
                 let _ = tokio::time::timeout(time_limit, self.cluster.changed_since(view.version)).await;
             };
             tokio::select! {
@@ -89,43 +90,43 @@ impl Records {
         self.store().await;
     }
 
-    /// Writes all records that are due, without rests. Volumes that have none come first: they could not be recovered.
+    /// Writes all pending records without pauses. Volumes without any record come first: they could not be recovered.
     async fn last_round(&mut self, seen: &ClusterState) {
         let now = self.cluster.view();
         let mut due = Vec::from_iter(self.take_due(seen, &now));
         due.sort_by_key(|id| self.written.contains_key(id));
         for id in due {
-            self.renew(&now, id).await;
+            self.update_record(&now, id).await;
         }
     }
 
     fn take_due(&mut self, seen: &ClusterState, now: &ClusterState) -> BTreeSet<VolumeId> {
-        std::mem::take(&mut self.late).into_iter().chain(changed(seen, now, self.me)).collect()
+        std::mem::take(&mut self.pending).into_iter().chain(changed(seen, now, self.me)).collect()
     }
 
     /// Writes the records that have changed since `seen`.
-    async fn follow(&mut self, seen: &ClusterState, now: &ClusterState, shutdown: &Shutdown) {
+    async fn write_changed(&mut self, seen: &ClusterState, now: &ClusterState, shutdown: &Shutdown) {
         let mut due = self.take_due(seen, now);
         while let Some(id) = due.pop_first() {
             let begun = Instant::now();
-            self.renew(now, id).await;
-            let rest = (begun.elapsed() * SHARE).min(LONGEST_REST);
+            self.update_record(now, id).await;
+            let rest = (begun.elapsed() * REST_FACTOR).min(LONGEST_REST);
             if tokio::time::timeout(rest, shutdown.cancelled()).await.is_ok() {
-                self.late.append(&mut due);
+                self.pending.append(&mut due);
                 return;
             }
         }
     }
 
-    /// Writes the record of one volume, unless it has this one.
-    async fn renew(&mut self, now: &ClusterState, id: VolumeId) {
+    /// Writes the record of one volume, unless it is up to date.
+    async fn update_record(&mut self, now: &ClusterState, id: VolumeId) {
         let Some(Due { pool, record, replaced }) = Record::due(now, self.me, id) else {
             if !concerns(now, self.me, id) {
                 self.written.remove(&id);
             }
             return;
         };
-        // Its file system is mounted read-only.
+        // In a shared pool, the file system of an ISO volume is mounted read-only.
         if now.is_shared_pool(&pool) && now.volumes.get(&id).is_some_and(|volume| volume.content == Content::Iso) {
             return;
         }
@@ -141,14 +142,14 @@ impl Records {
             Ok(()) => drop(self.written.insert(id, digest)),
             Err(error) => {
                 tracing::debug!(volume = %id, %pool, %error, "its record cannot be written yet");
-                self.late.insert(id);
+                self.pending.insert(id);
             }
         }
     }
 
     async fn write(&self, pool: &PoolName, id: VolumeId, bytes: Vec<u8>) -> Result<(), BoxError> {
         let store = self.pools.get(pool)?;
-        let _held = tokio::time::timeout(EXPORTED, self.pools.lock(id).read()).await?;
+        let _held = tokio::time::timeout(LOCK_TIMEOUT, self.pools.lock(id).read()).await?;
         let attached = store.volumes.open(id).await?.ok_or("the volume is not there")?;
         let directory = attached.volume().to_owned();
         Ok(spawn_blocking("write record", move || Record::write(&directory, &bytes)).await??)
@@ -157,7 +158,7 @@ impl Records {
     async fn store(&self) {
         let directory = self.state_dir.clone();
         let written = serde_json::to_vec(&self.written).unwrap_or_default();
-        let store = move || Tree::open(&directory)?.replace(FILE, &written, 0o600);
+        let store = move || Tree::open(&directory)?.replace(DIGESTS_FILE, &written, 0o600);
         if let Ok(Err(error)) = spawn_blocking("store digests", store).await {
             tracing::debug!(%error, "all volume records will be rewritten after a restart");
         }
@@ -179,7 +180,7 @@ fn concerns(state: &ClusterState, me: NodeId, id: VolumeId) -> bool {
 /// Returns the volumes on this member whose records may have to change.
 fn changed(seen: &ClusterState, now: &ClusterState, me: NodeId) -> BTreeSet<VolumeId> {
     let same = shared(seen) == shared(now);
-    let instances = now.instances.changed_since(&seen.instances).filter(|_| same);
+    let instances = if same { now.instances.changed_since(&seen.instances) } else { None };
     let instances = instances.unwrap_or_else(|| now.concerning(me).map(|instance| instance.id).collect());
     let volumes = now.volumes.values().filter(|volume| {
         volume.owner == me
@@ -190,7 +191,7 @@ fn changed(seen: &ClusterState, now: &ClusterState, me: NodeId) -> BTreeSet<Volu
     instances.into_iter().map(VolumeId::from).chain(volumes.map(|volume| volume.id)).collect()
 }
 
-/// What many records have: the definitions of pools, and the generations of projects and networks.
+/// State that many records include: the definitions of pools, and the generations of projects and networks.
 type Shared<'a> = (Vec<Pool>, Vec<(&'a ProjectName, Generation)>, Vec<(&'a NetworkName, Generation)>);
 
 fn shared(state: &ClusterState) -> Shared<'_> {

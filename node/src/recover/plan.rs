@@ -1,8 +1,8 @@
-//! Plans what to propose so that unknown volumes come back. Pure: each command is tried on a copy of the state, so that
-//! the plan says what is missing before anything is changed.
+//! Plans the commands that recover unknown volumes. Pure: each command is tried on a copy of the state, so the plan can
+//! report what is missing before anything is changed.
 //!
 //! ```text
-//!  what all members have found --newest copy of each--> projects, networks, pools, volumes, profiles, instances
+//!  volumes found by all members --newest copy of each--> projects, networks, pools, volumes, profiles, instances
 //!                                                                 | refused: named, or missing
 //! ```
 //! Records come from disks that anybody may have written. They are checked like requests: names by their types, keys by
@@ -39,11 +39,11 @@ pub(super) enum Step {
     Propose(Box<Command>),
     /// Waits until the member has opened the pool.
     Pool(PoolName, NodeId),
-    /// Waits until the owner has inspected it.
+    /// Waits until the owner has reported on the instance.
     Instance(InstanceId),
 }
 
-/// What comes of a command.
+/// Result of trying a command on the copy of the state.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Verdict {
     Planned,
@@ -52,7 +52,7 @@ enum Verdict {
     Refused,
 }
 
-/// A volume that can come back, and where it is.
+/// A volume that can be recovered, and the member that has it.
 #[derive(Debug, Clone, Copy)]
 struct Chosen<'a> {
     node: NodeId,
@@ -63,8 +63,13 @@ struct Chosen<'a> {
 /// Builds the plan. Guests that were running when the cluster was lost are started again if `start` is set; those still
 /// running continue.
 pub(super) fn plan(view: &ClusterState, finds: &BTreeMap<NodeId, Finds>, start: bool) -> Plan {
-    let (new_projects, waiting, plan) = Default::default();
-    let mut planner = Planner { state: view.clone(), start, new_projects, waiting, plan };
+    let mut planner = Planner {
+        state: view.clone(),
+        start,
+        new_projects: BTreeSet::new(),
+        waiting: BTreeSet::new(),
+        plan: Plan::default(),
+    };
     planner.plan.notes.extend(finds.values().flat_map(|finds| finds.refusals.iter().cloned()));
     let chosen = planner.choose(finds);
     let records = || chosen.iter().map(|chosen| chosen.record);
@@ -107,9 +112,9 @@ struct Planner {
     /// The state after all steps so far.
     state: ClusterState,
     start: bool,
-    /// Projects that come back. Nobody has changed their default profiles yet.
+    /// Projects that the plan recreates. Their default profiles are still untouched.
     new_projects: BTreeSet<ProjectName>,
-    /// Profiles that come back once something else is there.
+    /// Profiles that can be recovered only after a missing object has been created.
     waiting: BTreeSet<String>,
     plan: Plan,
 }
@@ -119,7 +124,7 @@ impl Planner {
     fn choose<'a>(&mut self, finds: &'a BTreeMap<NodeId, Finds>) -> Vec<Chosen<'a>> {
         let mut all: BTreeMap<VolumeId, Vec<Chosen<'a>>> = BTreeMap::new();
         let found = finds.iter().flat_map(|(node, finds)| finds.volumes.iter().map(move |find| (*node, find)));
-        // A member may have looked before it saw that another one has it.
+        // A member may have searched before it learned that another member owns the volume.
         for (node, find) in found.filter(|(_, find)| !self.state.may_remove(find.id, find.epoch)) {
             let why = match &find.reported {
                 _ if self.is_known(find.id) => "the cluster continues with an older copy",
@@ -188,7 +193,7 @@ impl Planner {
         match self.propose(command) {
             Ok(()) => return Verdict::Planned,
             Err(Rejected::NotFound { what, name }) if what == "profile" && self.waiting.contains(&name) => {}
-            Err(Rejected::NotFound { what, name }) => self.miss(&what, &name, project),
+            Err(Rejected::NotFound { what, name }) => self.note_missing(&what, &name, project),
             Err(why) => {
                 self.plan.notes.push(format!("{what} stays behind: {why}"));
                 return Verdict::Refused;
@@ -197,7 +202,7 @@ impl Planner {
         Verdict::Waits
     }
 
-    /// Adds the command that brings back a volume. Returns whether it is planned.
+    /// Adds the command that recovers a volume. Returns whether it is planned.
     fn bring_back(&mut self, chosen: Chosen<'_>, command: Command) -> bool {
         let verdict = self.restore(&what(&chosen.record.of), chosen.record.of.project(), command);
         if verdict != Verdict::Refused {
@@ -205,7 +210,7 @@ impl Planner {
             self.plan.volumes.push(volume);
         }
         let addresses = chosen.record.addresses.clone();
-        // At once, so that the addresses that it has just been given are free again for those that had them.
+        // Allocate the recorded addresses at once, which frees the newly assigned ones for their former holders.
         if verdict == Verdict::Planned
             && !addresses.is_empty()
             && let Err(why) = self.propose(Command::Network(NetworkCommand::Allocate { addresses }))
@@ -215,7 +220,7 @@ impl Planner {
         verdict == Verdict::Planned
     }
 
-    fn miss(&mut self, what: &str, name: &str, project: &ProjectName) {
+    fn note_missing(&mut self, what: &str, name: &str, project: &ProjectName) {
         let mut letters = what.chars();
         let shown = letters.next().into_iter().flat_map(char::to_uppercase).chain(letters).collect::<String>();
         self.plan.missing.insert(match what {
@@ -224,7 +229,8 @@ impl Planner {
         });
     }
 
-    /// Returns the keys that can be set now. What an earlier release accepted may be wrong, and has no effect.
+    /// Returns the configuration without its invalid keys. An earlier release may have accepted keys that have no
+    /// effect.
     fn valid(&mut self, what: &str, table: &'static [Entry], config: &Config) -> Config {
         let mut valid = config.clone();
         if let Err(wrong) = keys::validate(table, config, self.state.feature_level) {

@@ -1,4 +1,4 @@
-//! The record in a volume's directory: what the cluster knows of the volume, and what it needs to come back.
+//! The recovery record in a volume's directory: the cluster's entry for the volume, and the objects that it depends on.
 
 use std::collections::BTreeMap;
 use std::io::{self, ErrorKind, Read};
@@ -21,9 +21,9 @@ use uuid::Uuid;
 /// Format of new records. All lower ones can be read.
 const FORMAT: u32 = 1;
 /// Largest record, in bytes. Each snapshot of an instance takes about one KiB.
-const LARGEST: u64 = 64 << 20;
-/// Only the agent needs it, and it may hold secrets of users.
-const MODE: u32 = 0o400;
+const MAX_RECORD_SIZE: u64 = 64 << 20;
+/// Only the agent reads the record, and it may hold secrets of users.
+const FILE_MODE: u32 = 0o400;
 
 /// A volume with everything that it refers to, as the log encodes it.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
@@ -44,7 +44,7 @@ pub struct Record {
     pub(super) addresses: Vec<Allocation>,
 }
 
-/// Whose volume it is.
+/// The instance or storage volume that the record describes.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub(super) enum Subject {
     Instance { instance: Box<Instance>, snapshots: Vec<Snapshot> },
@@ -68,7 +68,7 @@ impl Subject {
     }
 }
 
-/// A volume that has a record, and where it is.
+/// The record that a volume should have, and the volume's pool.
 #[derive(Debug, PartialEq)]
 pub(super) struct Due {
     pub(super) pool: PoolName,
@@ -89,7 +89,7 @@ impl Record {
     fn of_instance(state: &ClusterState, me: NodeId, instance: &Instance) -> Option<Due> {
         let here = matches!(instance.placement, Placement::On { node, .. } if node == me);
         let pending = &instance.pending;
-        if !here || !instance.made() || instance.job().is_some() {
+        if !here || !instance.has_root_volume() || instance.job().is_some() {
             return None;
         }
         let pool = state.root_pool(&instance.project, &instance.spec)?;
@@ -135,10 +135,10 @@ impl Record {
 
     /// Writes an encoded record into the volume's directory. Blocks.
     pub(super) fn write(directory: &Path, bytes: &[u8]) -> io::Result<()> {
-        Tree::open(directory)?.replace(RECORD, bytes, MODE)
+        Tree::open(directory)?.replace(RECORD, bytes, FILE_MODE)
     }
 
-    /// Reads the record of a volume; `None` if it has none. A copy within a pool has that of its source at first. Blocks.
+    /// Reads the record of a volume; `None` if it has none, or still has that of the volume it was copied from. Blocks.
     pub(super) fn read(directory: &Path, id: VolumeId) -> io::Result<Option<Self>> {
         #[derive(Deserialize)]
         struct Format {
@@ -149,9 +149,9 @@ impl Record {
             other => other?,
         };
         let mut bytes = Vec::new();
-        file.take(LARGEST + 1).read_to_end(&mut bytes)?;
+        file.take(MAX_RECORD_SIZE + 1).read_to_end(&mut bytes)?;
         let wrong = |why: &str| io::Error::new(ErrorKind::InvalidData, format!("{RECORD} {why}"));
-        if bytes.len() as u64 > LARGEST {
+        if bytes.len() as u64 > MAX_RECORD_SIZE {
             return Err(wrong("is too large"));
         }
         let Format { format } = serde_json::from_slice(&bytes)?;
@@ -180,7 +180,7 @@ fn addresses(state: &ClusterState, instance: &Instance) -> Vec<Allocation> {
     held.collect()
 }
 
-/// Returns the networks of an instance and their uplinks, those first.
+/// Returns the networks of an instance, each preceded by its uplink.
 fn networks(state: &ClusterState, instance: &Instance) -> Vec<Network> {
     let mut found: Vec<Network> = Vec::new();
     for (_, device) in state.parsed_devices(&instance.project, &instance.spec) {
@@ -188,7 +188,7 @@ fn networks(state: &ClusterState, instance: &Instance) -> Vec<Network> {
         let uplink = network.and_then(Network::uplink).and_then(|uplink| state.networks.get(&uplink));
         for network in uplink.into_iter().chain(network) {
             if !found.iter().any(|known| known.is(network)) {
-                // What is chosen for a network changes with every interface.
+                // Omit the network's allocations, which change with every interface.
                 found.push(Network {
                     project: network.project.clone(),
                     description: network.description.clone(),

@@ -1,4 +1,4 @@
-//! What this member's pools hold that the cluster does not know.
+//! Searches this member's pools for volumes that the cluster does not know.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
@@ -13,19 +13,19 @@ use basalt_pools::health::unknown;
 use basalt_runtime::spawn_blocking;
 use basalt_shared::SharedPool;
 use basalt_step::StepError;
-use basalt_storage::{FoundVolume, Store, left_pools, open_pool, take_pool};
+use basalt_storage::{FoundVolume, Store, open_pool, pools_in_state_dir, take_pool};
 use serde::{Deserialize, Serialize};
 
 use super::record::Record;
 
 const NO_RECORD: &str = "it has no record";
 
-/// A pool that the cluster does not have on a member, or has elsewhere there.
+/// A pool that the cluster does not know on a member, or knows at another location.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NewPool {
     pub name: PoolName,
     pub kind: PoolKind,
-    /// Keys of this member: where the pool is.
+    /// The member-specific keys, which locate the pool.
     pub config: BTreeMap<String, String>,
 }
 
@@ -46,13 +46,13 @@ pub struct Find {
     /// The epoch stamped on it. A shared volume that no member holds is claimed under this one.
     pub epoch: Epoch,
     pub snapshots: Vec<SnapshotId>,
-    /// How often its guest was started, if that runs: guests outlive their cluster, too.
+    /// The start count of its guest, if that is running: guests outlive their cluster, too.
     pub running: Option<u64>,
     #[serde(rename = "told")]
     pub reported: Reported,
 }
 
-/// What a volume says of itself.
+/// The recovery record of a volume, or why it has none.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub enum Reported {
     Record(Box<Record>),
@@ -74,7 +74,7 @@ impl Search {
         let view = self.cluster.view();
         let mut finds = Finds::default();
         let mut stores = self.pools.open();
-        for pool in named.iter().cloned().chain(self.left(&view, named).await) {
+        for pool in named.iter().cloned().chain(self.leftover_pools(&view, named).await) {
             if self.is_known(&view, &pool) {
                 continue;
             }
@@ -91,7 +91,7 @@ impl Search {
             match store.volumes.list().await {
                 Ok(found) => {
                     for volume in unknown(&view, found) {
-                        finds.volumes.push(self.look(&name, &store, &volume).await);
+                        finds.volumes.push(self.inspect_volume(&name, &store, &volume).await);
                     }
                 }
                 Err(error) => finds.refusals.push(format!("storage pool {name}: {}", StepError::from(error))),
@@ -108,7 +108,7 @@ impl Search {
             let held = finds.values().flat_map(|finds| &finds.volumes).filter(|find| find.pool == name);
             let held = held.map(|find| (find.id, find.epoch)).collect();
             let own = finds.entry(self.cluster.standing().me).or_default();
-            match unheld(view, &name, &pool, &held).await {
+            match unheld_volumes(view, &name, &pool, &held).await {
                 Ok(found) => {
                     added.extend(found.iter().filter(|find| matches!(find.reported, Reported::Record(_))).cloned());
                     own.volumes.extend(found);
@@ -119,9 +119,9 @@ impl Search {
         added
     }
 
-    /// Makes this member the holder of a shared volume. Otherwise its agent would take it for one that is yet to be created.
+    /// Makes this member the holder of a shared volume. Otherwise its agent would treat the volume as not yet created.
     pub(super) async fn adopt(&self, find: &Find) -> Result<(), StepError> {
-        // If it was created during the search, a claim would fence its guest.
+        // If the volume was created during the search, a claim would fence its guest.
         let fresh = self.cluster.linearizable().await.map_err(|error| StepError::NoQuorum(error.to_string()))?;
         if fresh.may_remove(find.id, Epoch::default()) {
             return Ok(());
@@ -131,9 +131,9 @@ impl Search {
     }
 
     /// Returns the pools in the state directory that neither the cluster nor the operator names.
-    async fn left(&self, view: &ClusterState, named: &[NewPool]) -> Vec<NewPool> {
+    async fn leftover_pools(&self, view: &ClusterState, named: &[NewPool]) -> Vec<NewPool> {
         let state_dir = self.pools.host().state_dir.clone();
-        let found = match spawn_blocking("look for pools", move || left_pools(&state_dir)).await {
+        let found = match spawn_blocking("look for pools", move || pools_in_state_dir(&state_dir)).await {
             Ok(Ok(found)) => found,
             Ok(Err(error)) => {
                 tracing::warn!(%error, "cannot scan the state directory for pools");
@@ -169,7 +169,7 @@ impl Search {
         Ok(open_pool(host, &pool.name, pool.kind, &pool.config).await?)
     }
 
-    async fn look(&self, pool: &PoolName, store: &Store, volume: &FoundVolume) -> Find {
+    async fn inspect_volume(&self, pool: &PoolName, store: &Store, volume: &FoundVolume) -> Find {
         let id = volume.id;
         let reported = match store.volumes.open(id).await {
             Ok(Some(attached)) => read(attached.volume(), id).await,
@@ -196,7 +196,7 @@ impl Search {
 }
 
 /// Returns the unknown volumes in a shared pool, except those that are `held` with their present stamps.
-async fn unheld(
+async fn unheld_volumes(
     view: &ClusterState,
     name: &PoolName,
     pool: &SharedPool,

@@ -31,7 +31,7 @@ const SEARCH: &str = "/internal/recover";
 /// How long another member may search. It may have to mount each volume.
 const TIMEOUT: Duration = Duration::from_secs(600);
 /// Largest answer of another member, in bytes.
-const LARGEST: usize = 512 << 20;
+const MAX_RESPONSE_SIZE: usize = 512 << 20;
 
 /// Looks for unknown volumes on all members, and brings them back.
 #[derive(Debug)]
@@ -125,8 +125,8 @@ impl Recovery {
         Ok(findings(&self.plan(wanted).await?.0))
     }
 
-    /// Searches the pools of all members, and plans how what they hold comes back. Also returns the shared volumes
-    /// that nobody holds.
+    /// Searches the pools of all members, and plans the recovery of their volumes. Also returns the shared volumes that
+    /// no member holds.
     async fn plan(&self, wanted: &Post) -> Result<(Plan, Vec<Find>), Error> {
         let view = self.search.cluster.linearizable().await;
         let view = view.map_err(|error| Error::Unavailable(error.to_string()))?;
@@ -134,7 +134,7 @@ impl Recovery {
             return Err(Error::Unavailable("this host is not part of a cluster: run `basalt init` first".into()));
         }
         let mut named: BTreeMap<NodeId, Vec<NewPool>> = BTreeMap::new();
-        // Tools also name the pools that the cluster has, without a driver.
+        // Clients also list the pools that the cluster already has, with an empty driver.
         for pool in wanted.pools.iter().filter(|pool| !pool.driver.is_empty()) {
             let (node, pool) = self.named(&view, pool)?;
             named.entry(node).or_default().push(pool);
@@ -210,7 +210,7 @@ impl Recovery {
     async fn ask_other(&self, node: NodeId, named: &[NewPool]) -> Result<Finds, PortError> {
         let answer = self.peers.post(node, SEARCH, &named).await?;
         let status = answer.status();
-        let body = axum::body::to_bytes(Body::new(answer.into_body()), LARGEST).await;
+        let body = axum::body::to_bytes(Body::new(answer.into_body()), MAX_RESPONSE_SIZE).await;
         let body = body.map_err(|error| PortError::Unavailable(chain(&error)))?;
         match status {
             StatusCode::OK => serde_json::from_slice(&body).map_err(|error| PortError::Internal(error.to_string())),

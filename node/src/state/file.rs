@@ -24,12 +24,12 @@ const NEWER: &str = "it was written by a newer release";
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) struct Backup {
     pub(super) replica: Replica,
-    /// The name of the state directory: pools elsewhere open for no other.
+    /// The identity of the state directory. Pools outside that directory can only be opened under this name.
     pub(super) storage: MemberName,
 }
 
 impl Backup {
-    /// Replaces the file at once, or not at all.
+    /// Replaces the file atomically.
     pub(super) fn write(&self, path: &Path) -> anyhow::Result<()> {
         // The rename would replace a device or a link, not write to it.
         ensure!(fs::symlink_metadata(path).ok().is_none_or(|found| found.is_file()), "it is not a regular file");
@@ -48,7 +48,7 @@ impl Backup {
 
     pub(super) fn read(path: &Path) -> anyhow::Result<Self> {
         let backup: Backup = codec::decode(&unseal(File::open(path)?)?).context(NEWER)?;
-        // What this release does not know of the state was just dropped.
+        // Decoding has dropped the fields that this release does not know, so a higher level cannot be restored.
         ensure!(backup.replica.state.feature_level <= FEATURE_LEVEL, NEWER);
         Ok(backup)
     }
@@ -59,7 +59,7 @@ fn seal(content: &[u8]) -> Vec<u8> {
 }
 
 fn unseal(mut file: impl Read) -> anyhow::Result<Vec<u8>> {
-    // The head first: a file that was named by mistake may be huge.
+    // Check the magic first: a file that was named by mistake may be huge.
     let mut magic = Vec::new();
     let mut rest = Vec::new();
     file.by_ref().take(MAGIC.len() as u64).read_to_end(&mut magic)?;

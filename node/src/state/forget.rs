@@ -1,4 +1,4 @@
-//! What a restored state must not know any more.
+//! Removes the parts of a restored state that may be out of date.
 
 use basalt_model::access::{Access, IdentityId, Method};
 use basalt_model::{ClusterState, Table};
@@ -10,10 +10,11 @@ use basalt_model::{ClusterState, Table};
 /// remove it where it has moved to.
 pub(super) fn outdated(state: &mut ClusterState) {
     let old = std::mem::take(state);
-    // Logins may have been ended since, and links used. Pending certificates go with their tokens.
+    // Logins may have ended since, and login links may have been used. Pending certificates are dropped with their
+    // tokens.
     let mut access = Access { logins: Default::default(), ..old.access };
     old.tokens.keys().for_each(|token| access.forget(&IdentityId::new(Method::Tls, token)));
-    // No field is left to `..`: whoever adds a table has to decide here whether a restore keeps it.
+    // Every field is listed, so that whoever adds a table must decide here whether a restore keeps it.
     *state = ClusterState {
         instances: Default::default(),
         instance_names: Table::default(),
@@ -30,9 +31,9 @@ pub(super) fn outdated(state: &mut ClusterState) {
         backups: Table::default(),
         series: Table::default(),
         snapshot_groups: Table::default(),
-        // Those whose cause remains are raised again.
+        // Warnings whose cause remains are raised again.
         warnings: Table::default(),
-        // They are good for one use, which may have come since.
+        // Tokens are single-use, and may have been used since the backup.
         tokens: Table::default(),
         access,
 

@@ -1,5 +1,5 @@
-//! Access in a restored state that needs no stored credential, so that disabling those does not end it. Any of it may have
-//! been revoked since the backup.
+//! Withdraws access that needs no stored credential from a restored state, since disabling identities does not end it.
+//! Any of it may have been revoked since the backup.
 
 use basalt_model::ClusterState;
 use basalt_model::keys::cluster::CORE_METRICS_AUTHENTICATION;

@@ -163,7 +163,7 @@ pub(super) async fn build(config: &Config, shutdown: &Shutdown) -> anyhow::Resul
     Ok(Built { raft, api, services, identity })
 }
 
-/// Starts the work of the API that no request asks for.
+/// Starts the API's background tasks.
 fn start_api_tasks(api: &Api, peers: &Arc<PeerClient>) {
     let spawner = &api.tasks.spawner;
     let trials = basalt_service::backup_target::verify_schedule::run(api.service());
@@ -307,7 +307,7 @@ fn volume_sender(
     })
 }
 
-/// Builds what long-running work needs.
+/// Builds the context of long-running operations.
 fn tasks(
     cluster: &Arc<dyn Cluster>,
     pools: &Arc<Pools>,

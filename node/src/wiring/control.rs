@@ -16,8 +16,9 @@ use super::member::Services;
 use crate::adapter::telemetry::NodeTelemetry;
 use crate::recover::serve;
 
-/// How long after its start a member is not ready for its old state alone. Without a majority it would never be.
-const CATCH_UP: Duration = Duration::from_secs(5);
+/// For this long after its start, a member with a stale state reports that it is not ready. Without a limit, a member
+/// without a quorum would never be ready.
+const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(5);
 
 #[derive(Debug, Clone)]
 struct Control {
@@ -47,7 +48,7 @@ pub(super) fn routes(services: &Services) -> Router {
 /// waits for `basalt init`.
 async fn ready(State(control): State<Control>) -> Answer {
     let standing = control.cluster.standing();
-    let catches_up = standing.stale && control.started.elapsed() < CATCH_UP;
+    let catches_up = standing.stale && control.started.elapsed() < CATCH_UP_TIMEOUT;
     if standing.me == NodeId::default() || control.telemetry.agent.get().is_some() && !catches_up {
         (StatusCode::OK, Json(Envelope::sync(None)))
     } else {

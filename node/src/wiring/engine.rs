@@ -75,7 +75,7 @@ impl Built {
     }
 }
 
-/// What a process needs to find the guests of this node: see [`guarded`].
+/// Returns the settings with which the guard process finds the guests of this node: see [`guarded`].
 pub(super) fn guard_settings(config: &Config) -> guard::Settings {
     let engine = match config.engine {
         Engine::Lxc => "lxc",
@@ -86,7 +86,7 @@ pub(super) fn guard_settings(config: &Config) -> guard::Settings {
     guard::Settings { state_dir, cgroup_prefix, engine: engine.to_owned() }
 }
 
-/// Builds the drivers for such a process.
+/// Builds the drivers for the guard process.
 pub(super) fn guarded(settings: &guard::Settings, supervisor: &Supervisor) -> anyhow::Result<Drivers> {
     let config = Config::try_from(Raw {
         state_dir: Some(settings.state_dir.clone()),
@@ -122,7 +122,7 @@ pub(super) async fn abilities(
     let lacks_kvm = |probe: &Probe| probe.version.is_some() && probe.features.get("kvm") == Some(&false);
     let emulates = probes.get(&instance::Engine::Qemu).is_some_and(lacks_kvm);
     if emulates {
-        // It has found out that /dev/kvm runs no ordinary guests, if there is one.
+        // QEMU's probe has found that /dev/kvm is missing or cannot run ordinary guests, so microVMs cannot run either.
         probes.remove(&instance::Engine::Vmm);
     }
     let announced = |engine: instance::Engine| match engine {

@@ -1,4 +1,4 @@
-//! What guests ask their host. Drivers accept the calls, and the API answers them.
+//! Serves the API for guests. Drivers accept the connections, and the API answers the requests.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -15,9 +15,9 @@ use serde_json::Value;
 use super::member::Services;
 
 /// How long a guest may take to complete a connection.
-const GREETING: Duration = Duration::from_secs(10);
-/// Shortest time between two looks for events. The cluster may change more often.
-const PAUSE: Duration = Duration::from_secs(1);
+const GREETING_TIMEOUT: Duration = Duration::from_secs(10);
+/// Minimum interval between two checks for events. The cluster state may change more often.
+const EVENT_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Answers the calls of all guests until shutdown, also of those that already run.
 pub(super) fn answer(api: &Arc<Api>, services: &Services) {
@@ -40,14 +40,14 @@ pub(super) fn answer(api: &Arc<Api>, services: &Services) {
 
 async fn serve(api: Arc<Api>, driver: Arc<dyn InstanceDriver>, Call { id, stream, place }: Call) {
     let Some(guests) = driver.guest_calls() else { return };
-    match tokio::time::timeout(GREETING, guests.greet(id, stream)).await {
+    match tokio::time::timeout(GREETING_TIMEOUT, guests.greet(id, stream)).await {
         Ok(Ok(stream)) => guest::serve(api, id, place, stream).await,
         Ok(Err(error)) => tracing::debug!(instance = %id, %error, "refused a guest connection"),
         Err(_late) => tracing::debug!(instance = %id, "a guest took too long to connect"),
     }
 }
 
-/// Notifies this member's VMs when their keys or devices change: only their agents know the listeners.
+/// Notifies this member's VMs when their keys or devices change: only their guest agents know who listens for events.
 async fn notify_vms(cluster: Arc<dyn Cluster>, drivers: Drivers, paused: Arc<Paused>, spawner: Spawner) {
     let mut view = cluster.view();
     let mut seen = BTreeMap::<InstanceId, guest::Seen>::new();
@@ -64,7 +64,7 @@ async fn notify_vms(cluster: Arc<dyn Cluster>, drivers: Drivers, paused: Arc<Pau
             }
         }
         seen = next;
-        tokio::time::sleep(PAUSE).await;
+        tokio::time::sleep(EVENT_CHECK_INTERVAL).await;
         view = cluster.changed_since(view.version).await;
     }
 }

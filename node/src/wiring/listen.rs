@@ -86,7 +86,7 @@ pub(super) async fn open(
     );
 
     let cluster_port = bind(config.cluster_listen).await?;
-    // Last: an address for browsers or metrics must not take the place of these.
+    // Start these last, so that an address for browsers or metrics cannot take the ports bound above.
     for (name, service) in [
         ("web port", web::service(console(routes.clone()), web_tls, services.cluster.clone(), &reception, limits)),
         ("metrics port", metrics::service(routes.clone(), reception, limits)),
@@ -134,7 +134,7 @@ async fn keep_current(reception: Reception, web_tls: TlsSlot, cluster: Arc<dyn C
     }
 }
 
-/// The leader's entries and heartbeats.
+/// Returns the protocol that carries the leader's Raft entries and heartbeats.
 fn frames(raft: Arc<RaftCluster>) -> OtherProtocol {
     let serve = Arc::new(move |stream| raft.clone().serve_frames(stream).boxed());
     OtherProtocol { name: basalt_raft::tls::FRAMES, serve, config: None }
@@ -207,7 +207,7 @@ async fn only_members(
 /// Finds members by their certificates. Searching all for each heartbeat would take quadratic time.
 struct Callers {
     cluster: Arc<RaftCluster>,
-    /// Only a hint: the state decides.
+    /// A cache. Each hit is verified against the state.
     known: Mutex<BTreeMap<Fingerprint, NodeId>>,
 }
 

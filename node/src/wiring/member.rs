@@ -97,7 +97,7 @@ pub(super) struct Services {
     pub(super) backup_targets: Arc<BackupTargets>,
 }
 
-/// Figures of the controllers, to which a member adds while it leads.
+/// Metrics of the controllers, which a member updates while it leads.
 struct LeaderMetrics {
     scheduler: SchedulerMetrics,
     networks: NetworkMetrics,
@@ -193,7 +193,7 @@ fn keep_leases(services: &Services, agent: &Arc<Agent>) -> anyhow::Result<()> {
     agent.follow_lease();
     let shutdown = supervisor.shutdown().clone();
     let beating =
-        heartbeat::run(cluster.clone(), peers.clone(), space.clone(), (heartbeats.clone(), leases.clone()), shutdown);
+        heartbeat::run(cluster.clone(), peers.clone(), space.clone(), heartbeats.clone(), leases.clone(), shutdown);
     supervisor.spawn("heartbeat", OnExit::Fatal, beating);
     let standbys =
         PeerStandbys { cluster: cluster.clone(), pools: pools.clone(), peers: peers.clone(), clock: clock.clone() };

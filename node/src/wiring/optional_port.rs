@@ -16,9 +16,9 @@ use tokio::net::TcpListener;
 use tokio_util::sync::CancellationToken;
 
 /// Delay before an address that was not available is tried again.
-const RETRY: Duration = Duration::from_secs(5);
+const RETRY_DELAY: Duration = Duration::from_secs(5);
 
-/// What the listener serves, and how.
+/// The routes and settings of one listener.
 #[derive(Clone)]
 pub(super) struct Service {
     pub(super) key: &'static OptionalKey<String>,
@@ -36,7 +36,7 @@ pub(super) async fn serve(cluster: Arc<dyn Cluster>, service: Service, shutdown:
         let stop = shutdown.token().child_token();
         tokio::select! {
             () = listen(address, service.clone(), stop.clone()) => {}
-            () = moved(&*cluster, address, &service) => {}
+            () = until_address_changes(&*cluster, address, &service) => {}
         }
         // Ends the connections to the old address, each after its running request.
         stop.cancel();
@@ -49,7 +49,7 @@ fn address(cluster: &dyn Cluster, view: &StateView, service: &Service) -> Option
 }
 
 /// Waits until this member has another address.
-async fn moved(cluster: &dyn Cluster, from: Option<SocketAddr>, service: &Service) {
+async fn until_address_changes(cluster: &dyn Cluster, from: Option<SocketAddr>, service: &Service) {
     let mut view = cluster.view();
     while address(cluster, &view, service) == from {
         view = cluster.settings_changed_since(view.version).await;
@@ -70,7 +70,7 @@ async fn listen(address: Option<SocketAddr>, service: Service, stop: Cancellatio
         refused = true;
         tokio::select! {
             () = stop.cancelled() => return,
-            () = tokio::time::sleep(RETRY) => {}
+            () = tokio::time::sleep(RETRY_DELAY) => {}
         }
     };
     basalt_api::serve_tls(listener, service.reception, service.router, service.limits, stop).await;

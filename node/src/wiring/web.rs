@@ -17,7 +17,7 @@ use tokio::sync::Mutex;
 use super::optional_port::Service;
 
 /// Time that a quorum may take to confirm the answer to a challenge.
-const CONFIRMATION: Duration = Duration::from_secs(3);
+const CONFIRMATION_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Returns the service for `router`, which trusts the same load balancers as the `public` listener.
 pub(super) fn service(
@@ -44,15 +44,16 @@ pub(super) fn service(
 /// Start and result of the last read from a quorum.
 type LastRead = Mutex<Option<(Instant, Option<Arc<ServerConfig>>)>>;
 
-/// Returns the configuration that a quorum confirms: the authority may connect before this member has applied the answer.
-/// Anybody can connect like that, so there is one read at a time, and it serves all who were waiting when it began.
+/// Returns the TLS configuration from a linearizable read: the authority may connect before this member has applied the
+/// challenge's answer. Anybody can trigger this, so only one read runs at a time, and it serves all callers that were
+/// waiting when it began.
 async fn confirmed(cluster: Arc<dyn Cluster>, last: Arc<LastRead>) -> Option<Arc<ServerConfig>> {
     ACME_DOMAIN.of(&cluster.view().config)?;
     let arrived = Instant::now();
     let mut last = last.lock().await;
     if last.as_ref().is_none_or(|(begun, _)| *begun < arrived) {
         let begun = Instant::now();
-        let view = tokio::time::timeout(CONFIRMATION, cluster.linearizable()).await.ok().and_then(Result::ok);
+        let view = tokio::time::timeout(CONFIRMATION_TIMEOUT, cluster.linearizable()).await.ok().and_then(Result::ok);
         *last = Some((begun, view.and_then(|view| config(&view.secrets))));
     }
     last.as_ref()?.1.clone()

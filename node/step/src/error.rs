@@ -37,7 +37,7 @@ pub enum StepError {
 
 impl StepError {
     /// Whether the same step may succeed a moment later without intervention.
-    pub fn passes(&self) -> bool {
+    pub fn is_transient(&self) -> bool {
         match self {
             StepError::Busy(_) | StepError::PeerGone(_) | StepError::NoQuorum(_) => true,
             StepError::NoSpace(_)
@@ -86,7 +86,7 @@ impl StepError {
 
     /// Whether the cause is a host condition that may be fixed or resolve later: a disk is mounted, an interface
     /// appears.
-    pub fn is_of_host(&self) -> bool {
+    pub fn is_host_condition(&self) -> bool {
         match self {
             StepError::NoSpace(_)
             | StepError::Busy(_)

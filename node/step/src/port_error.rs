@@ -1,5 +1,4 @@
-//! What storage and the agent say, in the types of the API's ports. Whatever implements a port needs this: `adapter`, and
-//! `remote` for other servers.
+//! Converts errors of storage and of the agent to the error type of the API's ports.
 
 use basalt_port::PortError;
 use basalt_storage::ErrorKind;
@@ -15,7 +14,7 @@ pub fn error(error: basalt_storage::Error) -> PortError {
 /// Returns the error of this kind.
 pub fn of_kind(kind: ErrorKind, text: String) -> PortError {
     match kind {
-        // The port's error says so itself.
+        // `PortError::NotFound` appends " not found" itself.
         ErrorKind::NotFound => PortError::NotFound(text.trim_end_matches(" not found").to_owned()),
         ErrorKind::NoSpace => PortError::NoSpace(text),
         ErrorKind::Invalid | ErrorKind::Unsupported => PortError::Invalid(text),
@@ -24,7 +23,7 @@ pub fn of_kind(kind: ErrorKind, text: String) -> PortError {
     }
 }
 
-/// Converts what the agent says of a volume.
+/// Converts the error of a step on a volume.
 pub fn refused(error: StepError) -> PortError {
     let text = error.to_string();
     match error {

@@ -9,13 +9,13 @@ use basalt_model::{ClusterState, InstanceId, NodeId};
 use basalt_port::error::with_hint;
 
 /// Paths that are the same on every system, and may be what the user has to know.
-const COMMON: [&str; 3] = ["/dev/net/tun", "/sys/fs/cgroup", "/usr/share/OVMF"];
-/// Directories whose files are.
+const COMMON_PATHS: [&str; 3] = ["/dev/net/tun", "/sys/fs/cgroup", "/usr/share/OVMF"];
+/// Directories whose direct entries are the same on every system.
 const COMMON_FILES: [&str; 2] = ["/dev", "/sbin"];
-/// Directories with everything below them. The first one is the API's.
+/// Directories whose whole trees may be shown. The first is the API's path prefix.
 const COMMON_TREES: [&str; 5] = ["/1.0", "/etc", "/lib/modules", "/proc/sys", "/var/lib/cloud"];
-/// What follows a quoted command in the error of a host's program.
-const FAILED: [&str; 2] = [" failed (", " did not end within "];
+/// Texts that follow a quoted command in the error of a host's program.
+const FAILURE_MARKERS: [&str; 2] = [" failed (", " did not end within "];
 
 /// Shortens each path of the host to its last name, and each failed command to its program. The paths in `own`, and
 /// those below them, are known to the user and stay.
@@ -27,7 +27,7 @@ pub fn plain(text: &str, own: &[String]) -> String {
     while let Some(next) = rest.chars().next() {
         let (shown, length) = match path(rest, before) {
             Some(path) if is_known(path, own) => (path, path.len()),
-            // One of the user's may have characters that end others, as in `/srv/Windows 11 (x64).iso`.
+            // A user's path may contain characters that normally end a path, as in `/srv/Windows 11 (x64).iso`.
             Some(path) => match own.iter().find(|own| own.len() > path.len() && rest.starts_with(own.as_str())) {
                 Some(own) => (own.as_str(), own.len()),
                 None => (last_name(path), path.len()),
@@ -47,7 +47,7 @@ pub fn recorded(view: &ClusterState, id: InstanceId, me: NodeId, text: &str) -> 
     hinted(view, me, text, &own)
 }
 
-/// Like [`plain`], for an error of member `me` that is recorded. Says where the rest can be read.
+/// Like [`plain`], for a recorded error of member `me`. Adds a hint where the full text can be read.
 pub fn hinted(view: &ClusterState, me: NodeId, text: &str, own: &[String]) -> String {
     match plain(text, own) {
         same if same == text => same,
@@ -58,7 +58,7 @@ pub fn hinted(view: &ClusterState, me: NodeId, text: &str, own: &[String]) -> St
     }
 }
 
-/// Like [`plain`], for an error that is answered at once. Logs the rest.
+/// Like [`plain`], for an error in the response to a request. Logs the full text.
 pub fn answer(text: String) -> String {
     let shorter = plain(&text, &[]);
     if shorter != text {
@@ -74,9 +74,9 @@ pub fn own_paths(view: &ClusterState, instance: &Instance) -> Vec<String> {
     let raw = config.iter().filter(|(key, _)| key.starts_with("raw."));
     let words = raw.flat_map(|(_, lines)| lines.split(|c: char| c.is_whitespace() || c == ','));
     let values = devices.values().flat_map(BTreeMap::values).map(String::as_str);
-    // Some have a word before them, as in `unix:/run/web.sock`.
+    // A path may have a prefix, as in `unix:/run/web.sock`.
     let paths = words.chain(values).filter_map(|text| text.find('/').map(|start| &text[start..]));
-    // Everything is below the root.
+    // Exclude `/`, which would make every path visible.
     paths.filter(|path| Path::new(path).parent().is_some()).map(str::to_owned).collect()
 }
 
@@ -87,7 +87,7 @@ fn without_commands(text: &str) -> String {
     while let Some((start, quoted)) = rest.split_once('`') {
         out.push_str(start);
         match quoted.split_once('`') {
-            Some((command, end)) if FAILED.iter().any(|failed| end.starts_with(failed)) => {
+            Some((command, end)) if FAILURE_MARKERS.iter().any(|failed| end.starts_with(failed)) => {
                 out.push_str(last_name(command.split(' ').next().unwrap_or_default()));
                 rest = end;
             }
@@ -100,13 +100,16 @@ fn without_commands(text: &str) -> String {
     out + rest
 }
 
-/// The path that `text` begins with, if one can begin after the character `before`.
+/// Returns the path at the start of `text`, if a path can begin after the character `before`.
 fn path(text: &str, before: char) -> Option<&str> {
     if !before.is_whitespace() && !"\"'(=:[<,".contains(before) {
         return None;
     }
     let quoted = matches!(before, '"' | '\'').then(|| text.split_once(before)).flatten().map(|(quoted, _)| quoted);
-    if let Some(dataset) = quoted.filter(|_| before == '\'').filter(|quoted| is_dataset(quoted)) {
+    if before == '\''
+        && let Some(dataset) = quoted
+        && is_dataset(dataset)
+    {
         return Some(dataset);
     }
     let found = match quoted {
@@ -117,11 +120,11 @@ fn path(text: &str, before: char) -> Option<&str> {
         }
     };
     let inner = found.strip_prefix('/')?;
-    // Not `https://…`. A single name, or the `/64` of a network, says nothing that its last part does not.
+    // Skip `https://…`, and paths with a single component, such as the `/64` of a network: they reveal nothing.
     (!inner.starts_with('/') && inner.trim_end_matches('/').contains('/')).then_some(found)
 }
 
-/// Whether it is a dataset, as ZFS quotes them: `'tank/basalt/c1'`.
+/// Whether a quoted text is a ZFS dataset, as in `'tank/basalt/c1'`.
 fn is_dataset(quoted: &str) -> bool {
     let plain = |c: char| c.is_ascii_alphanumeric() || "/-_.@%".contains(c);
     quoted.starts_with(|c: char| c.is_ascii_alphabetic()) && quoted.contains('/') && quoted.chars().all(plain)
@@ -135,7 +138,7 @@ fn is_known(path: &str, own: &[String]) -> bool {
     let mut trees = COMMON_TREES.into_iter().chain(own.iter().map(String::as_str));
     let path = Path::new(path);
     let directory = path.parent();
-    COMMON.iter().any(|known| path == Path::new(known))
+    COMMON_PATHS.iter().any(|known| path == Path::new(known))
         || COMMON_FILES.iter().any(|known| directory == Some(Path::new(known)))
         || trees.any(|tree| path.starts_with(tree))
 }

@@ -63,7 +63,7 @@ impl VolumeTransport for NoTransfers {
     }
 
     fn link(&self, _: NodeId) -> Box<dyn basalt_transfer::Link> {
-        Box::new(basalt_transfer::Here(self.0.clone().expect("this test has no other member")))
+        Box::new(basalt_transfer::LocalLink(self.0.clone().expect("this test has no other member")))
     }
 }
 

@@ -68,7 +68,7 @@ impl Node {
 /// Connects a VM's target member to its source.
 fn connect(agent: &Arc<Agent>, id: InstanceId) {
     for line in [Line::Memory(Default::default()), Line::Disk] {
-        vm::depart(
+        vm::accept_connection(
             agent.for_migration(),
             OutgoingId { id, target_epoch: THERE },
             line,
@@ -186,7 +186,12 @@ async fn a_vm_is_sent_once_each_disk_that_it_writes_to_is_connected() {
     node.leave(id, None).await;
     connect(&agent, id);
     let line = Line::named(&Line::Volume(0).name()).unwrap();
-    vm::depart(agent.for_migration(), OutgoingId { id, target_epoch: THERE }, line, Box::new(tokio::io::duplex(1).0));
+    vm::accept_connection(
+        agent.for_migration(),
+        OutgoingId { id, target_epoch: THERE },
+        line,
+        Box::new(tokio::io::duplex(1).0),
+    );
     node.until(|view| view.instances.get(&id)?.placement.moving()?.stage().filter(|stage| stage.is_last())).await;
     assert_eq!(node.steps.lock().unwrap()[..2], ["volume", "disk"]);
 }

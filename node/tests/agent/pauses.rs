@@ -68,7 +68,7 @@ async fn a_group_is_not_captured_across_a_shutdown() {
             never = shutdown => never,
         };
         let why = captured.unwrap_err();
-        assert!(why.passes() && why.to_string().contains("did not stay paused"), "{is_standby_round}: {why}");
+        assert!(why.is_transient() && why.to_string().contains("did not stay paused"), "{is_standby_round}: {why}");
     }
 }
 

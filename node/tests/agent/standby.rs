@@ -13,7 +13,7 @@ use basalt_model::snapshot::Stage;
 use basalt_model::{Cluster, Epoch, Timestamp, VolumeId};
 use basalt_storage::fake::FakeStore;
 use basalt_storage::{Content, NewVolume, Point, Progress, Selection, Store};
-use basalt_transfer::{Connection, FetchOptions, Here, Link, Scratch, StreamFormat, Target, fetch};
+use basalt_transfer::{Connection, FetchOptions, Link, LocalLink, Scratch, StreamFormat, Target, fetch};
 
 use crate::agent::bed::Node;
 use crate::agent::custom::soon;
@@ -22,7 +22,7 @@ use crate::agent::images::OTHER;
 /// A transport to the owner that counts its connections.
 #[derive(Debug)]
 struct Counted {
-    here: Here,
+    here: LocalLink,
     opened: AtomicUsize,
 }
 
@@ -57,7 +57,7 @@ async fn snapshots_are_taken_and_removed_while_a_copy_is_sent() {
     let options = FetchOptions { source: id.into(), epoch: Epoch(1), target_epoch: None, selection, rate: Some(1000) };
     let target =
         Target { store: &store, place: "pool", to: &to, refresh: false, scratch: &scratch, way: StreamFormat::Any };
-    let link = Counted { here: Here(node.sender().sessions()), opened: AtomicUsize::new(0) };
+    let link = Counted { here: LocalLink(node.sender().sessions()), opened: AtomicUsize::new(0) };
     let progress = Progress::new();
     let changes = async {
         soon(|| pools.lock(id).try_write().is_none()).await;

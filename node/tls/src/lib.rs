@@ -13,7 +13,8 @@ use rustls::crypto::ring::{self, kx_group};
 /// Returns the provider for clients and for verifying certificates.
 #[expect(deprecated, reason = "see the crate documentation")]
 pub fn provider() -> Arc<CryptoProvider> {
-    // A client sends a key for its first group. rustls puts P-384 there, which makes a handshake several times as slow.
+    // A client sends a key share for its first group. By default that is P-384, which makes a handshake several times
+    // slower.
     let kx_groups = vec![kx_group::X25519, kx_group::SECP256R1, kx_group::SECP384R1];
     Arc::new(CryptoProvider { kx_groups, ..ring::default_provider() })
 }

@@ -50,7 +50,7 @@ pub use share::{
 };
 pub use state::{Address, Counters, Cpu, CpuSeconds, Disk, FileSystem, Interface, Memory, Metrics, Server, State};
 
-/// Time limit of a call that waits for nothing in particular. A guest may be short of CPU time.
+/// Time limit for an ordinary call. It is generous, because a guest may be short of CPU time.
 const CALL_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Client of the agent in one guest.
@@ -61,47 +61,36 @@ pub struct Agent {
 }
 
 impl Agent {
-    /// Does not connect yet.
-    ///
-    /// The keys are unusable, unlike those of [`Keys::load_or_make`].
+    /// Does not connect yet. Fails if the keys are unusable, which those of [`Keys::load_or_make`] never are.
     pub fn new(id: InstanceId, transport: Transport, keys: &Keys) -> Result<Self, Error> {
         Ok(Self { id, client: Client::new(transport, keys)? })
     }
 
     /// Name and version of the agent. The cheapest way to check that it is running.
     ///
-    /// [`Error::Absent`] until it is.
+    /// Returns [`Error::Absent`] until the agent runs.
     pub async fn server(&self) -> Result<Server, Error> {
         self.client.get("/1.0", CALL_TIMEOUT).await
     }
 
     /// Processes, memory and network of the guest.
-    ///
-    /// # Errors
-    /// The agent is absent or does not answer.
     pub async fn state(&self) -> Result<State, Error> {
         self.client.get("/1.0/state", CALL_TIMEOUT).await
     }
 
     /// CPU time, memory and disks of the guest.
-    ///
-    /// # Errors
-    /// The agent is absent or does not answer.
     pub async fn metrics(&self) -> Result<Metrics, Error> {
         self.client.get("/1.0/metrics", CALL_TIMEOUT).await
     }
 
     /// Runs a program in the guest. Dropping the process kills it.
     ///
-    /// The agent is absent or refuses. A missing program is no error: it exits with 127.
+    /// Fails if the agent is absent or refuses. A missing program is not an error: it exits with 127.
     pub async fn exec(&self, request: ExecRequest) -> Result<(GuestIo, Box<dyn GuestProcess>), Error> {
         exec::start(self.id, &self.client, request).await
     }
 
     /// Opens a stream on which the agent serves the guest's files over SFTP version 3, as the guest's root user.
-    ///
-    /// # Errors
-    /// The agent is absent or refuses.
     pub async fn files(&self) -> Result<Box<dyn ByteStream>, Error> {
         Ok(Box::new(self.client.upgrade("/1.0/sftp", "sftp", CALL_TIMEOUT).await?))
     }

@@ -24,13 +24,13 @@ const LONGEST_LINE: usize = 200;
 
 /// Adds the last lines of the console to a reason.
 pub fn with_last_words(directory: &Directory, why: String) -> String {
-    match last_words(&log(directory).unwrap_or_default()) {
+    match console_tail(&log(directory).unwrap_or_default()) {
         words if words.is_empty() => why,
         words => format!("{why}. Its console ended with: {words}"),
     }
 }
 
-fn last_words(log: &[u8]) -> String {
+fn console_tail(log: &[u8]) -> String {
     let log = String::from_utf8_lossy(log);
     let lines = log.lines().rev().map(str::trim_end).filter(|line| !line.is_empty()).take(LINES).map(escaped);
     let mut lines: Vec<String> = lines.collect();
@@ -38,7 +38,7 @@ fn last_words(log: &[u8]) -> String {
     lines.join(" | ")
 }
 
-/// A guest can print what changes the terminal of whoever reads it.
+/// Escapes control characters: a guest could print sequences that manipulate the reader's terminal.
 fn escaped(line: &str) -> String {
     let escape =
         |letter: char| if letter.is_control() { letter.escape_default().to_string() } else { letter.to_string() };
@@ -54,7 +54,7 @@ pub fn log(directory: &Directory) -> io::Result<Vec<u8>> {
     Ok(log)
 }
 
-/// Clears the log. The engine has the files open, and appends to them, wherever their ends are.
+/// Clears the log by truncation: the engine has the files open in append mode.
 pub fn clear(directory: &Directory) -> io::Result<()> {
     block_in_place(|| {
         let empty = |name| File::options().write(true).open(directory.file(name)).and_then(|file| file.set_len(0));

@@ -15,8 +15,8 @@ use basalt_runtime::{CommandRunner, ExecError, Invocation, block_in_place, chain
 /// descriptor 3.
 const ENTER_GROUPS: &str = r#"umask 077; exec 3<&0 </dev/null; while [ "$1" != -- ]; do echo 0 >"$1" || exit 1; shift; done; shift; exec "$@""#;
 
-/// Runs a program and writes its exit status to a file. Only the program keeps descriptor 3: its socket must not look
-/// served after its end.
+/// Runs a program and writes its exit status to a file. Only the program keeps descriptor 3, so that its socket closes
+/// when it exits.
 const KEEP_STATUS: &str = r#"file=$1; shift; "$@" & exec 3<&-; wait $!; echo $? >"$file""#;
 /// How long a program may take to listen.
 const LISTEN_TIMEOUT: Duration = Duration::from_secs(15);

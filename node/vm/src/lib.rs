@@ -1,4 +1,4 @@
-//! What both engines of virtual machines have.
+//! Code shared by the two VM engines, QEMU and `basalt-vmm`.
 //!
 //! ```text
 //!   qemu  --.     the agent in the guest, and the share that it starts from     agent, share

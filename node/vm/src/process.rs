@@ -15,7 +15,7 @@ const KILL_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The user that runs the guest's engine: an id of its own, from a range that nothing else uses.
 pub fn user(id: InstanceId) -> u32 {
-    // Ids begin with the time, so bytes from there would be alike for neighbours.
+    // Use the last bytes: IDs begin with a timestamp, which is similar for instances created together.
     let [.., a, b, c, d] = id.0.into_bytes();
     0x7000_0000 | (u32::from_be_bytes([a, b, c, d]) & 0x0FFF_FFFF)
 }
@@ -24,11 +24,11 @@ pub fn user(id: InstanceId) -> u32 {
 pub fn process_of(directory: &Directory) -> Option<Process> {
     let path = directory.file("pid");
     let process = Process::find(fs::read_to_string(&path).ok()?.trim().parse().ok()?)?;
-    names(process, &path).then_some(process)
+    has_argument(process, &path).then_some(process)
 }
 
 /// Whether `path` is one of the process's arguments, as it is for the engine and the shell above it.
-fn names(process: Process, path: &Path) -> bool {
+fn has_argument(process: Process, path: &Path) -> bool {
     let line = fs::read(format!("/proc/{}/cmdline", process.pid)).unwrap_or_default();
     let path = path.to_string_lossy();
     line.split(|byte| *byte == 0).any(|word| word == path.as_bytes())
@@ -38,7 +38,7 @@ fn names(process: Process, path: &Path) -> bool {
 pub fn started(directory: &Directory, start: u64, boot: &str, process: Process) -> Started {
     let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
     let at = Timestamp(u64::try_from(since.as_micros()).unwrap_or(u64::MAX));
-    let monitor = process.parent().filter(|parent| names(*parent, &directory.file("pid")));
+    let monitor = process.parent().filter(|parent| has_argument(*parent, &directory.file("pid")));
     Started { start, boot: boot.to_owned(), monitor, init: Some(process), at }
 }
 
@@ -52,7 +52,8 @@ pub async fn kill(id: InstanceId, process: Process) -> Result<(), Error> {
     Err(Error::Step { id, doing: "kill", detail, source: None })
 }
 
-/// Time for which the CPUs of a VM have waited for one of the host, from the directory of its engine's threads.
+/// Returns the time in nanoseconds that a VM's vCPUs have waited for a host CPU. `threads` is the engine's
+/// `/proc/PID/task`.
 pub fn steal(threads: &Path) -> u64 {
     let waited = |thread: std::fs::DirEntry| {
         let read = |name| fs::read_to_string(thread.path().join(name)).ok();

@@ -45,7 +45,8 @@ fn write(guest: &GuestSpec, mounts: &[Mount]) -> Result<(), BoxError> {
     let mut rendered = rendered(&vm.files)?;
     let metadata = rendered.remove(METADATA);
     let templates = metadata.as_ref().map(|metadata| Templates { metadata, rendered: &rendered });
-    let interfaces: Vec<NamedInterface> = guest.nics.iter().filter(|_| vm.names_interfaces).map(named).collect();
+    let interfaces: Vec<NamedInterface> =
+        if vm.names_interfaces { guest.nics.iter().map(named).collect() } else { Vec::new() };
     let interfaces = &interfaces;
     let has_api = guest.has_api;
     let share = Share { program, keys: &keys, templates, mounts, interfaces, has_api, owner: (user, user) };

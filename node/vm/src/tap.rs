@@ -24,8 +24,7 @@ pub struct Tap {
 }
 
 impl Tap {
-    /// # Errors
-    /// Only containers can have such an interface.
+    /// Fails for interface types that only containers support.
     pub fn of(nic: &Nic) -> Result<Self, Error> {
         let plain = |b: u8| b.is_ascii_alphanumeric() || matches!(b, b'-' | b'_' | b'.');
         let host_name = nic.host_name.clone();
@@ -51,7 +50,7 @@ impl Tap {
 
     /// Makes the tap for an engine that runs as `user`. It stays until [`Self::remove`].
     pub async fn create(&self, runner: &dyn CommandRunner, user: u32) -> Result<(), ExecError> {
-        // Who may use a tap is decided by its owner, so udev opens the device to all users. A host without udev may not.
+        // A tap's owner controls access to it, so udev makes the device world-accessible. A host without udev may not.
         if let Err(error) = runner.run(Invocation::new("chmod").args(["a+rw", "/dev/net/tun"])).await {
             tracing::debug!(%error, "cannot make the tun device accessible to all users");
         }
@@ -92,7 +91,9 @@ impl Tap {
 
     /// Makes the tap a port of its bridge, if it has one, and brings it up.
     pub async fn bring_up(&self, runner: &dyn CommandRunner) -> Result<(), ExecError> {
-        if let Some(bridge) = self.bridge.as_deref().filter(|_| !self.vlans.is_default()) {
+        if let Some(bridge) = self.bridge.as_deref()
+            && !self.vlans.is_default()
+        {
             for command in self.vlan_commands(bridge, default_vlan(bridge)?) {
                 runner.run(command).await?;
             }
@@ -144,7 +145,7 @@ impl Tap {
             name: name.to_owned(),
             mac: Some(mac),
             mtu: u32::try_from(number("mtu".to_owned())).unwrap_or(0),
-            // That of a tap may be `unknown`.
+            // A working tap may report the state `unknown`.
             up: matches!(read("operstate").trim(), "up" | "unknown"),
             addresses: Vec::new(),
             // The guest receives what the host sends.

@@ -37,7 +37,7 @@ pub(crate) struct Loader {
 
 fn open(what: &str, path: &Path) -> Result<File> {
     let open = || {
-        // A pipe would keep it waiting.
+        // Without `O_NONBLOCK`, opening a FIFO would block.
         let file = File::options().read(true).custom_flags(nix::libc::O_NONBLOCK).open(path)?;
         ensure!(file.metadata()?.is_file(), "it is not a regular file");
         Ok(file)

@@ -17,7 +17,8 @@ use crate::machine::Machine;
 use crate::memory::file::TooLarge;
 use crate::protocol::{Cause, Failure, MAX_LINE, Request};
 
-/// One may send memory, one stall the guest and one wait for a disk, while the fourth reports the status.
+/// Number of control threads. One may send memory, one stall the guest and one wait for a disk, while the fourth
+/// reports the status.
 const THREADS: usize = 4;
 /// How long a client may take to send its request, and to read the answer.
 const TIMEOUT: Duration = Duration::from_secs(10);

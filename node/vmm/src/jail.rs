@@ -1,4 +1,4 @@
-//! What is left to the monitor once it has opened its files. See `README.md` for what each measure is against.
+//! Confines the monitor once it has opened its files. See `README.md` for the threat that each measure addresses.
 
 mod seccomp;
 
@@ -29,7 +29,7 @@ pub(crate) fn enter(config: &Config) -> Result<()> {
     sys::drop_bounding_set().context("drop capabilities")?;
     let user = Uid::from_raw(config.user);
     let group = Gid::from_raw(config.user);
-    // With its last ID of root, a process loses all capabilities.
+    // A process loses all capabilities when none of its user IDs is root any more.
     let changed =
         setgroups(&[]).and_then(|()| setresgid(group, group, group)).and_then(|()| setresuid(user, user, user));
     changed.context("change the user")?;

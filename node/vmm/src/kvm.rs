@@ -74,7 +74,7 @@ pub(crate) struct Vm {
     fd: Arc<VmFd>,
     memory: &'static Memory,
     pub(crate) vcpus: Arc<Vcpus>,
-    /// What a guest gets that boots on this host.
+    /// The processor model of a guest that boots on this host.
     pub(crate) model: Model,
     /// The model-specific registers that belong to the state.
     msrs: Vec<u32>,
@@ -89,7 +89,7 @@ impl Vm {
         fd.create_irq_chip()?;
         let vcpus: Result<Vec<VcpuFd>, _> = (0..processors).map(|id| fd.create_vcpu(id.into())).collect();
         let vcpus = vcpus.context("KVM cannot create a vCPU")?;
-        // It is unknown where the TSC of the host is unstable.
+        // The frequency is unknown if the host's TSC is unstable.
         let tsc_khz = vcpus[0].get_tsc_khz().unwrap_or(0);
         let model = Model { cpuid: cpuid::of_host(&kvm)?, capabilities: cpuid::capabilities(&kvm)?, tsc_khz };
         Ok(Vm { fd: Arc::new(fd), memory, vcpus: Arc::new(Vcpus::new(vcpus)), model, msrs: registers::msrs(&kvm)? })
@@ -99,7 +99,7 @@ impl Vm {
         self.fd.clone()
     }
 
-    /// Has writes of the guest to this address signal `event`, without a detour through the thread of its processor.
+    /// Registers an ioeventfd: guest writes to this address signal `event`, without an exit to the vCPU's thread.
     pub(crate) fn forward(&self, address: u64, event: &EventFd) -> Result<()> {
         Ok(self.fd.register_ioevent(event, &IoEventAddress::Mmio(address), NoDatamatch)?)
     }
@@ -146,7 +146,7 @@ impl Vm {
         self.fd.set_clock(&kvm_clock_data { clock: state.clock, ..kvm_clock_data::default() }).context("set the clock")
     }
 
-    /// Begins or ends to remember the pages that change.
+    /// Enables or disables the logging of dirty pages.
     pub(crate) fn log_changes(&self, logs: bool) -> Result<()> {
         sys::set_memory(&self.fd, self.memory, logs).context("set up the dirty log")
     }

@@ -1,4 +1,4 @@
-//! Where the guest finds things: physical addresses, ports, interrupt lines and places on PCI buses.
+//! The guest's hardware layout: physical addresses, I/O ports, interrupt lines and PCI slots.
 
 pub(crate) const PAGE: u64 = 4096;
 
@@ -39,7 +39,7 @@ pub(crate) const GENERATION_LINE: u32 = 6;
 
 /// Each network card has a bus of its own, from this one on. So Linux calls the first one `enp5s0`, as images expect.
 pub(crate) const FIRST_INTERFACE_BUS: u8 = 5;
-/// Bytes of addresses that each bus has, and each device on it.
+/// Size in bytes of the address window of each bus, and of each device on it.
 pub(crate) const BUS_WINDOW: u32 = 1 << 20;
 pub(crate) const DEVICE_WINDOW: u32 = 0x4000;
 

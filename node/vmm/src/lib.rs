@@ -10,8 +10,8 @@
 //! **Invariants.** Nothing writes to guest memory while the VM is paused. All input from the guest or its disk is
 //! validated before use. All `unsafe` code is in `sys`.
 //!
-//! **Failure.** The process ends with status 1, and says why on its standard error. Status 0 means that the guest has turned
-//! itself off. It needs nobody to keep running, and reboots its guest by itself.
+//! **Failure.** The process exits with status 1, and prints the reason on its standard error. Status 0 means that the
+//! guest has powered off. The monitor runs independently of the agent, and reboots its guest by itself.
 
 pub mod protocol;
 

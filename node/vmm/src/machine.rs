@@ -45,7 +45,7 @@ pub(crate) struct Machine {
     events: Sender<Event>,
     /// Held for each change of the stage, however long that takes.
     life: Mutex<Life>,
-    /// The stage, and why it has paused by itself. Held only to read or write that.
+    /// The stage, and the reason if the VM has paused by itself. Held only briefly, so that `status` never waits.
     stage: Mutex<(Stage, Option<String>)>,
     watchers: Mutex<Vec<UnixStream>>,
 }
@@ -146,7 +146,7 @@ impl Machine {
 
     /// Has the guest's drivers read the configuration of their devices again.
     fn notify_change(&self) {
-        // Not while the state is being saved.
+        // The lock keeps this from changing the state while it is being saved.
         let _life = lock(&self.life);
         self.bus.notify_change();
     }

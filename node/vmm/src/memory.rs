@@ -9,7 +9,7 @@ use vm_memory::{Bytes, GuestAddress, GuestMemoryBackend, GuestMemoryMmap, GuestM
 
 use crate::layout::{DEVICES, HIGH_MEMORY, PAGE};
 
-/// It remembers the pages that devices write to, which KVM does not see.
+/// Guest memory, with a bitmap of the pages that devices write to, which KVM does not log.
 pub(crate) type Memory = GuestMemoryMmap<AtomicBitmap>;
 
 /// The pages of one word of a bitmap, in bytes.
@@ -41,7 +41,7 @@ fn address(offset: u64) -> GuestAddress {
 pub(crate) struct Pages(pub(crate) Vec<u64>);
 
 impl Pages {
-    /// Those that devices have written to since the last call.
+    /// Returns the pages that devices have written to since the last call.
     pub(crate) fn written_by_devices(memory: &Memory) -> Self {
         Pages(memory.iter().flat_map(|region| region.get_mmap().bitmap().get_and_reset()).collect())
     }
@@ -56,8 +56,8 @@ impl Pages {
     }
 }
 
-/// Passes runs of these `pages` to `take`, with their offsets; without any, of all that are not zero. Returns how many bytes that
-/// were.
+/// Passes each contiguous run of `pages` to `take`, with its offset. `None` selects all pages that are not zero.
+/// Returns the number of bytes passed.
 fn copy_out(memory: &Memory, pages: Option<&Pages>, mut take: impl FnMut(u64, &[u8]) -> Result<()>) -> Result<u64> {
     const SIZE: usize = PAGE as usize;
     let mut chunk = vec![0; CHUNK];

@@ -51,12 +51,13 @@ fn probe() -> Result<String> {
 
 /// Returns when the guest has turned itself off.
 fn run(config: &Path, pid_file: &Path) -> Result<()> {
-    // First: nothing else must get that number.
+    // Do this first, before any opened file can get descriptor 3.
     let listener = sys::inherited_listener().context("descriptor 3 must be a listening Unix socket")?;
-    // Clients read the log as soon as the socket is closed, so a copy stays open until the process has said why it ends.
+    // Clients read the log as soon as the socket closes, so a copy stays open until the process has logged why it
+    // exits.
     std::mem::forget(listener.try_clone()?);
     sys::tune_allocator();
-    // Other threads would wait for the one that has gone.
+    // A panic ends the process: otherwise, other threads would wait forever for the one that panicked.
     std::panic::set_hook(Box::new(|panic| sys::fail(panic)));
     std::fs::write(pid_file, std::process::id().to_string())
         .with_context(|| format!("write {}", pid_file.display()))?;

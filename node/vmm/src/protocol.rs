@@ -35,7 +35,7 @@ pub struct Config {
     pub memory: u64,
     /// The VM generation ID. A guest whose memory was saved with a different one is notified.
     pub generation: [u8; 16],
-    /// `None`: the one that the boot loader on the first disk would start.
+    /// `None` selects the kernel that the boot loader on the first disk would start.
     pub kernel: Option<PathBuf>,
     pub initrd: Option<PathBuf>,
     /// More arguments for the kernel.
@@ -69,15 +69,15 @@ pub struct Limits {
 /// A network card.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Interface {
-    /// Name of the tap, which the monitor makes, and which ends with it.
+    /// Name of the tap, which the monitor creates, and which disappears when the monitor exits.
     pub tap: String,
     pub mac: [u8; 6],
     pub mtu: Option<u16>,
-    /// Whether the guest may leave checksums and the cutting of segments to the host.
+    /// Whether the guest may offload checksums and segmentation to the host.
     pub offloads: bool,
 }
 
-/// What a monitor is asked. The answer is `()`, unless said otherwise.
+/// A request to a monitor. The answer is `()`, unless stated otherwise.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Request {
     /// Answers a [`Status`], and never waits.
@@ -112,7 +112,7 @@ pub enum Request {
     Save {
         limit: Option<u64>,
     },
-    /// Remembers from now on what changes on a disk.
+    /// Starts tracking the changes to a disk.
     Track {
         name: String,
     },
@@ -125,7 +125,8 @@ pub enum Request {
     SendMemory {
         all: bool,
     },
-    /// Halts the processors of that guest for this time, at most a second. Repeating it throttles the guest.
+    /// Halts the processors of a guest that is being sent for this time, at most a second. Repeating it throttles the
+    /// guest.
     Stall {
         milliseconds: u16,
     },
@@ -133,7 +134,7 @@ pub enum Request {
     PauseToSend,
     /// Sends the rest of that guest to the socket, and waits until it has arrived.
     SendRest,
-    /// Forgets about changes, and lets the guest run on.
+    /// Aborts a move: stops tracking changes, and resumes the guest.
     Stay,
 }
 
@@ -187,7 +188,7 @@ pub struct Counters {
     pub requests: [u64; 2],
 }
 
-/// What has happened without a request.
+/// An event that the monitor reports to its watchers.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Notice {
     Paused,
@@ -210,11 +211,11 @@ pub struct Round {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Host {
     pub version: String,
-    /// What a guest gets that boots there.
+    /// The processor of a guest that boots on this host.
     pub processor: Processor,
 }
 
-/// What a guest has learned of its processor, and relies on.
+/// The processor features that a guest has detected, and relies on.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Processor {
     pub vendor: String,

@@ -64,7 +64,7 @@ pub(crate) fn drop_bounding_set() -> io::Result<()> {
     for capability in 0..64 {
         // SAFETY: this option takes only numbers.
         match checked(unsafe { libc::prctl(libc::PR_CAPBSET_DROP, capability as libc::c_ulong, 0, 0, 0) }) {
-            // That was the last one that this kernel has.
+            // The kernel has no further capabilities.
             Err(error) if error.raw_os_error() == Some(libc::EINVAL) => break,
             dropped => dropped?,
         };

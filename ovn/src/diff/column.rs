@@ -11,13 +11,13 @@ use crate::ovsdb::op::Mutation;
 use crate::ovsdb::value::{Atom, Datum};
 
 /// Maps with more entries than this are updated entry by entry.
-const LARGE: usize = 16;
+const LARGE_MAP_SIZE: usize = 16;
 
 /// Changes to the references in a column.
 #[derive(Debug, Default)]
 pub(super) struct References<'a> {
     pub(super) mutations: Vec<Mutation>,
-    /// Units of the new rows that it will refer to.
+    /// Units of the new rows that the column will refer to.
     pub(super) units: BTreeSet<&'a str>,
     /// Our rows that lose their strong reference from this column.
     pub(super) surplus: Vec<Uuid>,
@@ -38,8 +38,8 @@ pub(super) fn wanted<'a>(row: &'a Row, column: Column, names: &Names<'a>) -> (Da
 }
 
 /// The new value of a column, or the mutations that change it; `None` if it already matches.
-pub(super) fn plain(row: &Row, column: Column, held: ActualRow<'_>) -> Option<(Option<Datum>, Vec<Mutation>)> {
-    let actual = held.column(column.name);
+pub(super) fn plain(row: &Row, column: Column, actual_row: ActualRow<'_>) -> Option<(Option<Datum>, Vec<Mutation>)> {
+    let actual = actual_row.column(column.name);
     let default;
     let wanted = match row.value(column.name) {
         Some(Value::Plain(datum)) => datum,
@@ -52,7 +52,7 @@ pub(super) fn plain(row: &Row, column: Column, held: ActualRow<'_>) -> Option<(O
     };
     match (actual, wanted) {
         (Some(actual), wanted) if actual == wanted => None,
-        (Some(Datum::Map(actual)), Datum::Map(wanted)) if wanted.len() > LARGE => {
+        (Some(Datum::Map(actual)), Datum::Map(wanted)) if wanted.len() > LARGE_MAP_SIZE => {
             Some((None, entries(column, actual, wanted)))
         }
         (Some(_) | None, wanted) => Some((Some(wanted.clone()), Vec::new())),
@@ -79,11 +79,11 @@ pub(super) fn references<'a>(
     column: Column,
     table: Table,
     ref_type: RefType,
-    held: ActualRow<'_>,
+    actual_row: ActualRow<'_>,
     names: &Names<'a>,
 ) -> References<'a> {
     // Sorted, as sets of atoms are.
-    let actual: Vec<Uuid> = held.column(column.name).into_iter().flat_map(Datum::uuids).collect();
+    let actual: Vec<Uuid> = actual_row.column(column.name).into_iter().flat_map(Datum::uuids).collect();
     let mut kept = vec![false; actual.len()];
     let mut found = References::default();
     let mut add = BTreeSet::new();
@@ -115,7 +115,7 @@ impl<'a> Names<'a> {
         if let Some(uuid) = self.actual.uuid(table, key) {
             return Some(Atom::Uuid(uuid));
         }
-        let name = self.fresh.get(&(table, key))?;
+        let name = self.new_rows.get(&(table, key))?;
         units.insert(crate::nb::rows::unit(key));
         Some(Atom::Named(name.clone()))
     }

@@ -1,11 +1,11 @@
 //! Compares a network with the southbound database: translation, gateways, ports.
 
-use super::{Component, ExpectedNetwork, Finding, few};
+use super::{Component, ExpectedNetwork, Finding, abbreviated_list};
 use crate::southbound::{Bindings, gateway_port};
 
-const SLOW: &str = "is it running, and can it reach the databases? See its log";
+const LAGGING_REMEDY: &str = "is it running, and can it reach the databases? See its log";
 
-/// How far the components of OVN have followed a configuration that was requested just now.
+/// The `nb_cfg` value that the caller has just requested, which ovn-northd and all chassis are expected to reach.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Progress {
     /// The number of that configuration (`nb_cfg`).
@@ -30,7 +30,7 @@ fn behind(wanted: &ExpectedNetwork, found: &Bindings, progress: &Progress) -> Ve
     let waited = progress.waited;
     if found.translated < progress.asked {
         let what = format!("ovn-northd has not translated the northbound database within {waited} s");
-        return vec![Finding::error(Component::Southbound, what, format!("ovn-northd: {SLOW}"))];
+        return vec![Finding::error(Component::Southbound, what, format!("ovn-northd: {LAGGING_REMEDY}"))];
     }
     let late = found
         .chassis
@@ -38,7 +38,7 @@ fn behind(wanted: &ExpectedNetwork, found: &Bindings, progress: &Progress) -> Ve
         .filter(|(name, chassis)| wanted.members.contains_key(*name) && chassis.done < progress.asked);
     late.map(|(name, _)| {
         let what = format!("ovn-controller has not followed the southbound database within {waited} s");
-        let remedy = format!("ovn-controller on {}: {SLOW}", wanted.member(name));
+        let remedy = format!("ovn-controller on {}: {LAGGING_REMEDY}", wanted.member(name));
         Finding::error(Component::Host, what, remedy).on(wanted.member(name))
     })
     .collect()
@@ -75,8 +75,10 @@ fn gateways(wanted: &ExpectedNetwork, found: &Bindings) -> Vec<Finding> {
         )),
         (None, Some(_)) => {
             let candidates: Vec<String> = wanted.gateways.iter().map(|name| wanted.member(name)).collect();
-            let what =
-                format!("there is no gateway now: no traffic can leave the network (candidates: {})", few(&candidates));
+            let what = format!(
+                "there is no gateway now: no traffic can leave the network (candidates: {})",
+                abbreviated_list(&candidates)
+            );
             all.push(Finding::error(
                 Component::Gateway,
                 what,

@@ -35,7 +35,7 @@ pub struct ExpectedNetwork {
 pub struct Port {
     /// The logical port.
     pub name: String,
-    /// `eth0 of c1`
+    /// A description for users, such as `eth0 of c1`.
     pub label: String,
     /// Chassis where the port may be bound, its owner first.
     pub chassis: Vec<String>,
@@ -104,7 +104,7 @@ fn router(state: &ClusterState, network: &model::Network) -> Vec<Finding> {
     let mut pending = (false, false);
     for command in address::wanted(state) {
         if let NetworkCommand::AllocateUplink { network: of, ipv4, ipv6 } = command
-            && network.goes_by(&of)
+            && network.has_id(&of)
         {
             pending = (ipv4.is_some(), ipv6.is_some());
         }

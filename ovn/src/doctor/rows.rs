@@ -2,13 +2,13 @@
 
 use std::collections::BTreeMap;
 
-use super::{Component, Finding, few};
+use super::{Component, Finding, abbreviated_list};
 use crate::diff::{Change, Fault, diff};
 use crate::nb::rows::unit;
 use crate::nb::{Actual, Kind, Rows, Table};
 use crate::ovsdb::value::Datum;
 
-const REPAIRS: &str =
+const REPAIR_REMEDY: &str =
     "the leader repairs this within seconds; if it persists, see `basalt warning list` and the leader's log";
 
 /// Compares the rows of one unit (`net7`).
@@ -29,13 +29,13 @@ pub fn rows(of: &str, desired: &Rows, actual: &Actual<'_>) -> Vec<Finding> {
             Fault::Reference => "incorrectly linked to other rows",
             Fault::Surplus => "left over",
         };
-        let what = format!("rows of {} are {word}: {}", table.name(), few(&names));
-        Finding::error(Component::Northbound, what, REPAIRS)
+        let what = format!("rows of {} are {word}: {}", table.name(), abbreviated_list(&names));
+        Finding::error(Component::Northbound, what, REPAIR_REMEDY)
     };
     found.into_iter().map(finding).chain(foreign(of, actual)).collect()
 }
 
-/// Rows in ours that somebody else created: they are left alone, but may affect packets.
+/// Reports rows that other clients have attached to ours. They are left alone, but may affect packets.
 fn foreign(of: &str, actual: &Actual<'_>) -> Vec<Finding> {
     let mut found: BTreeMap<(Table, String, &'static str), usize> = BTreeMap::new();
     for (table, key, held) in actual.iter().filter(|(_, key, _)| unit(key) == of) {

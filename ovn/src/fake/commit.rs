@@ -39,7 +39,7 @@ fn references(table: Table, row: &Row) -> impl Iterator<Item = (Table, RefType, 
             Kind::Refs(to, ref_type) => (to, ref_type),
             Kind::Text | Kind::Integer | Kind::Boolean | Kind::Set | Kind::Map => (table, RefType::Weak),
         };
-        let datum = row.get(column.name).filter(|_| matches!(column.kind, Kind::Refs(..)));
+        let datum = if matches!(column.kind, Kind::Refs(..)) { row.get(column.name) } else { None };
         datum.into_iter().flat_map(Datum::uuids).map(move |uuid| (to, ref_type, uuid))
     })
 }

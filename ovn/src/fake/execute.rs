@@ -36,9 +36,9 @@ fn one(tables: &mut Tables, next: &mut u128, named: &Named<'_>, operation: &Oper
                     Uuid::from_u128(*next)
                 }
             };
-            let mut made: Row = table.columns().iter().map(|c| (c.name.into(), c.kind.default_datum())).collect();
-            overwrite(table, &mut made, row, named)?;
-            tables.entry(table).or_default().insert(uuid, made);
+            let mut new_row: Row = table.columns().iter().map(|c| (c.name.into(), c.kind.default_datum())).collect();
+            overwrite(table, &mut new_row, row, named)?;
+            tables.entry(table).or_default().insert(uuid, new_row);
             Ok(OpResult::Inserted(uuid))
         }
         Operation::Update { table, where_, row } => {
@@ -118,15 +118,15 @@ fn includes(held: &Datum, part: &Datum) -> bool {
 
 fn overwrite(table: Table, held: &mut Row, row: &Row, named: &Named<'_>) -> Result<(), String> {
     for (name, datum) in row {
-        let datum = resolved(datum, named)?;
-        typed(table, name, &datum)?;
+        let datum = resolve_names(datum, named)?;
+        check_type(table, name, &datum)?;
         held.insert(name.clone(), datum);
     }
     Ok(())
 }
 
 fn mutate(table: Table, held: &mut Row, mutation: &Mutation, named: &Named<'_>) -> Result<(), String> {
-    let value = resolved(&mutation.value, named)?;
+    let value = resolve_names(&mutation.value, named)?;
     let name = &mutation.column;
     let datum = held.get_mut(name).ok_or_else(|| format!("no column {name} in {}", table.name()))?;
     match (mutation.mutator, &mut *datum, value) {
@@ -141,10 +141,10 @@ fn mutate(table: Table, held: &mut Row, mutation: &Mutation, named: &Named<'_>) 
         (Mutator::Delete, Datum::Map(held), Datum::Map(pairs)) => held.retain(|k, v| pairs.get(k) != Some(v)),
         (mutator, held, value) => return Err(format!("{mutator:?} of {value:?} on {held:?}")),
     }
-    typed(table, name, datum)
+    check_type(table, name, datum)
 }
 
-fn resolved(datum: &Datum, named: &Named<'_>) -> Result<Datum, String> {
+fn resolve_names(datum: &Datum, named: &Named<'_>) -> Result<Datum, String> {
     let Datum::Set(atoms) = datum else { return Ok(datum.clone()) };
     let one = |atom: &Atom| match atom {
         Atom::Named(name) => {
@@ -156,7 +156,7 @@ fn resolved(datum: &Datum, named: &Named<'_>) -> Result<Datum, String> {
 }
 
 /// Checks that the column can hold this value.
-fn typed(table: Table, name: &str, datum: &Datum) -> Result<(), String> {
+fn check_type(table: Table, name: &str, datum: &Datum) -> Result<(), String> {
     let column = table.column(name).ok_or_else(|| format!("no column {name} in {}", table.name()))?;
     let one = |is: fn(&Atom) -> bool| datum.one().is_some_and(is);
     let good = match column.kind {

@@ -22,7 +22,7 @@ pub struct Actual<'a> {
     /// A hash map, because there are many rows whose keys share long prefixes, and each is looked up several times in a
     /// pass.
     rows: HashMap<(Table, &'a str), ActualRow<'a>>,
-    /// Rows with the same key as another one. Of two such rows, the one with the lower UUID counts.
+    /// Rows with the same key as another one. Of two such rows, the one with the lower UUID is the primary.
     duplicates: BTreeMap<(Table, Uuid), (&'a str, ActualRow<'a>)>,
     keys: HashMap<(Table, Uuid), &'a str>,
     /// Rows without an owner tag.
@@ -38,20 +38,20 @@ impl<'a> Actual<'a> {
 
     /// Adds a row if it is ours. The leader marker is skipped, because it is not part of any network.
     pub fn add(&mut self, table: Table, uuid: Uuid, columns: &'a Row) {
-        let held = ActualRow { uuid, columns };
+        let actual_row = ActualRow { uuid, columns };
         let Some(ids) = columns.get("external_ids") else { return };
         let key = match (ids.get(OWNER), ids.get(KEY)) {
             (Some(owner), Some(key)) if owner == self.owner && key != MARKER => key,
-            (None, _) => return self.untagged.push((table, held)),
+            (None, _) => return self.untagged.push((table, actual_row)),
             (Some(_), _) => return,
         };
         self.keys.insert((table, uuid), key);
         match self.rows.get(&(table, key)).copied() {
-            None => drop(self.rows.insert((table, key), held)),
-            Some(other) if other.uuid < uuid => drop(self.duplicates.insert((table, uuid), (key, held))),
+            None => drop(self.rows.insert((table, key), actual_row)),
+            Some(other) if other.uuid < uuid => drop(self.duplicates.insert((table, uuid), (key, actual_row))),
             Some(other) => {
                 self.duplicates.insert((table, other.uuid), (key, other));
-                self.rows.insert((table, key), held);
+                self.rows.insert((table, key), actual_row);
             }
         }
     }
@@ -63,8 +63,8 @@ impl<'a> Actual<'a> {
         self.claim(desired);
     }
 
-    /// If names must be unique, the row with the name of a missing one is that row, whatever its key: a second one
-    /// cannot be created, and the existing one may be referenced by foreign rows.
+    /// In tables with unique names, treats the row that has the name of a missing row as that row, whatever its key: a
+    /// second one cannot be created, and foreign rows may refer to the existing one.
     fn rename(&mut self, desired: &'a Rows) {
         let named = desired.iter().filter(|(id, _)| id.table.has_unique_name());
         let missing = named.filter(|(id, _)| self.uuid(id.table, &id.key).is_none());
@@ -74,14 +74,17 @@ impl<'a> Actual<'a> {
             return;
         }
         let wanted = |table, key: &str| desired.get(&RowId { table, key: key.to_owned() }).is_some();
-        let found = self.iter().filter_map(|(table, key, held)| {
-            let own = missing.get(&(table, held.column("name")?)).filter(|_| !wanted(table, key))?;
-            Some((table, key, held, *own))
+        let found = self.iter().filter_map(|(table, key, actual_row)| {
+            let own = missing.get(&(table, actual_row.column("name")?))?;
+            if wanted(table, key) {
+                return None;
+            }
+            Some((table, key, actual_row, *own))
         });
-        for (table, key, held, own) in found.collect::<Vec<_>>() {
+        for (table, key, actual_row, own) in found.collect::<Vec<_>>() {
             self.rows.remove(&(table, key));
-            self.keys.insert((table, held.uuid), own);
-            self.rows.insert((table, own), held);
+            self.keys.insert((table, actual_row.uuid), own);
+            self.rows.insert((table, own), actual_row);
         }
     }
 
@@ -91,15 +94,17 @@ impl<'a> Actual<'a> {
             return;
         }
         let mut found: BTreeMap<(Table, Vec<&Datum>), ActualRow<'a>> = BTreeMap::new();
-        for (table, held) in std::mem::take(&mut self.untagged) {
-            let signature = signature(table, |name| held.columns.get(name));
-            found.entry((table, signature)).or_insert(held);
+        for (table, actual_row) in std::mem::take(&mut self.untagged) {
+            let signature = signature(table, |name| actual_row.columns.get(name));
+            found.entry((table, signature)).or_insert(actual_row);
         }
         let missing: Vec<_> = desired.iter().filter(|(id, _)| self.uuid(id.table, &id.key).is_none()).collect();
         for (id, row) in missing {
-            let Some(held) = found.remove(&(id.table, signature(id.table, |name| plain(row, name)))) else { continue };
-            self.keys.insert((id.table, held.uuid), &id.key);
-            self.rows.insert((id.table, &id.key), held);
+            let Some(actual_row) = found.remove(&(id.table, signature(id.table, |name| plain(row, name)))) else {
+                continue;
+            };
+            self.keys.insert((id.table, actual_row.uuid), &id.key);
+            self.rows.insert((id.table, &id.key), actual_row);
         }
     }
 
@@ -110,7 +115,7 @@ impl<'a> Actual<'a> {
 
     /// The UUID of the row with a key.
     pub fn uuid(&self, table: Table, key: &str) -> Option<Uuid> {
-        self.get(table, key).map(|held| held.uuid)
+        self.get(table, key).map(|actual_row| actual_row.uuid)
     }
 
     /// The key of a row, if it is ours.
@@ -120,16 +125,16 @@ impl<'a> Actual<'a> {
 
     /// All our rows except duplicates, in no particular order.
     pub fn iter(&self) -> impl Iterator<Item = (Table, &'a str, ActualRow<'a>)> {
-        self.rows.iter().map(|((table, key), held)| (*table, *key, *held))
+        self.rows.iter().map(|((table, key), actual_row)| (*table, *key, *actual_row))
     }
 
     /// Rows with the same key as another one.
     pub fn duplicates(&self) -> impl Iterator<Item = (Table, &'a str, ActualRow<'a>)> {
-        self.duplicates.iter().map(|((table, _), (key, held))| (*table, *key, *held))
+        self.duplicates.iter().map(|((table, _), (key, actual_row))| (*table, *key, *actual_row))
     }
 
-    /// Whether the row is the one that counts for its key, not a duplicate.
-    pub fn counts(&self, table: Table, uuid: Uuid) -> bool {
+    /// Whether the row is ours and the primary one for its key, not a duplicate.
+    pub fn is_primary(&self, table: Table, uuid: Uuid) -> bool {
         self.keys.contains_key(&(table, uuid)) && !self.duplicates.contains_key(&(table, uuid))
     }
 
@@ -156,8 +161,8 @@ fn signature<'a>(table: Table, column: impl Fn(&str) -> Option<&'a Datum>) -> Ve
     let identifying = table.columns().iter().filter(|c| c.name != "external_ids" && !matches!(c.kind, Kind::Refs(..)));
     let named = table.column("name").is_some() && table != Table::Acl;
     let identifying = identifying.filter(|c| !named || c.name == "name");
-    let held = identifying.filter_map(|c| column(c.name).filter(|datum| **datum != c.kind.default_datum()));
-    held.collect()
+    let values = identifying.filter_map(|c| column(c.name).filter(|datum| **datum != c.kind.default_datum()));
+    values.collect()
 }
 
 fn plain<'a>(row: &'a DesiredKeys, column: &str) -> Option<&'a Datum> {

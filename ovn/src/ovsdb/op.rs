@@ -15,7 +15,6 @@ pub(crate) use result::Reply;
 pub enum Operation {
     /// Inserts a row. Columns that are not given get their default.
     Insert {
-        /// The table.
         table: Name,
         /// The column values.
         row: Row,
@@ -25,7 +24,6 @@ pub enum Operation {
     },
     /// Sets columns of all matching rows.
     Update {
-        /// The table.
         table: Name,
         /// The conditions that rows must meet.
         where_: Vec<Condition>,
@@ -34,7 +32,6 @@ pub enum Operation {
     },
     /// Changes columns of all matching rows, depending on their current values.
     Mutate {
-        /// The table.
         table: Name,
         /// The conditions that rows must meet.
         where_: Vec<Condition>,
@@ -43,14 +40,12 @@ pub enum Operation {
     },
     /// Deletes all matching rows.
     Delete {
-        /// The table.
         table: Name,
         /// The conditions that rows must meet.
         where_: Vec<Condition>,
     },
     /// Fails the transaction (`timed out`) unless the matching rows are equal to, or different from, `rows`.
     Wait {
-        /// The table.
         table: Name,
         /// The conditions that rows must meet.
         where_: Vec<Condition>,
@@ -65,7 +60,6 @@ pub enum Operation {
     },
     /// Reads all matching rows.
     Select {
-        /// The table.
         table: Name,
         /// The conditions that rows must meet.
         where_: Vec<Condition>,
@@ -94,7 +88,6 @@ pub enum Until {
 pub struct Condition {
     /// The column; `_uuid` is the row itself.
     pub column: Name,
-    /// The comparison.
     pub function: Function,
     /// The value to compare with.
     pub value: Datum,
@@ -119,7 +112,6 @@ pub enum Function {
 /// A change to one column that depends on its current value.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Mutation {
-    /// The column.
     pub column: Name,
     /// The kind of change.
     pub mutator: Mutator,

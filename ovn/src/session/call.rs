@@ -102,7 +102,7 @@ impl Session {
                     let operation = operations.get(number);
                     return Err(self.refused(Refusal {
                         operation: operation.map(|_| number),
-                        about: operation.map_or_else(|| "the transaction".to_owned(), about),
+                        about: operation.map_or_else(|| "the transaction".to_owned(), describe_operation),
                         error,
                         details: details.unwrap_or_default(),
                     }));
@@ -149,7 +149,7 @@ fn transaction(database: &str, operations: &[Operation]) -> serde_json::Result<V
     Ok(body)
 }
 
-fn about(operation: &Operation) -> String {
+fn describe_operation(operation: &Operation) -> String {
     match operation.table() {
         Some(table) => format!("{} {table}", operation.name()),
         None => operation.name().to_owned(),

@@ -25,7 +25,7 @@ pub(super) async fn run(shared: Arc<Shared>, remotes: Vec<Remote>, mut queue: mp
     let mut errors = vec![String::new(); remotes.len()];
     let mut failures = 0;
     for epoch in 1.. {
-        // A cast would do: there are only a few remotes.
+        // The default is never used: the number of attempts fits into `usize`.
         let at = usize::try_from(epoch - 1).unwrap_or_default() % remotes.len();
         let Some(remote) = remotes.get(at) else { return };
         let (why, served) = attempt(&shared, remote, epoch, &mut queue).await;

@@ -26,10 +26,10 @@ use crate::ovsdb::value::Row;
 use crate::tables::{Feed, MonitorMethod, OldUpdates, Updates};
 use crate::wire::Message;
 
-/// Requests in flight, at most; more wait in the queue.
-const IN_FLIGHT: usize = 1024;
+/// Maximum number of requests in flight; more wait in the queue.
+const MAX_IN_FLIGHT: usize = 1024;
 /// Bytes waiting to be written; above this no further request is taken.
-const BACKLOG: usize = 4 << 20;
+const MAX_BACKLOG: usize = 4 << 20;
 /// The id of the monitor of `_Server`; other feeds count from 1.
 const SERVER_FEED: u64 = 0;
 
@@ -95,7 +95,7 @@ impl Link {
 
     /// Whether another request can be taken.
     pub(super) fn has_capacity(&self) -> bool {
-        self.serving && self.pending.len() < IN_FLIGHT && self.out.len() < BACKLOG
+        self.serving && self.pending.len() < MAX_IN_FLIGHT && self.out.len() < MAX_BACKLOG
     }
 
     pub(super) fn schema(&self) -> Option<&Arc<Schema>> {
@@ -135,7 +135,9 @@ impl Link {
             feeds.iter().map(|(id, feed)| (*id, Weak::clone(feed))).collect()
         };
         for (id, weak) in known {
-            if let Some(feed) = weak.upgrade().filter(|_| !self.feeds.contains_key(&id)) {
+            if let Some(feed) = weak.upgrade()
+                && !self.feeds.contains_key(&id)
+            {
                 self.feeds.insert(id, ActiveFeed { feed: weak, method: MonitorMethod::Since });
                 self.start_feed(&feed, MonitorMethod::Since);
             }
@@ -222,7 +224,8 @@ impl Link {
             }
             Err(error) => refusal(&error),
         };
-        match method.older().filter(|_| error.error.contains("unknown method")) {
+        let fallback = if error.error.contains("unknown method") { method.older() } else { None };
+        match fallback {
             Some(older) => {
                 debug!(method = method.name(), "the server does not support this method");
                 self.start_feed(&feed, older);

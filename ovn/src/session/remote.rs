@@ -29,7 +29,6 @@ pub enum Remote {
 pub struct Endpoint {
     /// A name or an address, without brackets.
     pub host: String,
-    /// The port.
     pub port: u16,
 }
 

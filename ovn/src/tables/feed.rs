@@ -55,7 +55,7 @@ pub(crate) struct Feed {
 #[derive(Debug, Default)]
 struct State {
     tables: Option<Arc<Tables>>,
-    /// The last transaction they contain; nil if the server does not report it.
+    /// The ID of the last transaction in `tables`; nil if the server does not report it.
     last: Uuid,
     layout: Layout,
     refusal: Option<Refusal>,
@@ -135,12 +135,13 @@ impl Feed {
             MonitorMethod::Plain => (false, Uuid::nil(), parse::<OldUpdates>(answer)?.into()),
         };
         let mut state = self.state();
-        let mut tables = state.tables.clone().filter(|_| found).unwrap_or_default();
+        let mut tables = if found { state.tables.clone().unwrap_or_default() } else { Arc::default() };
         let now = Arc::make_mut(&mut tables);
         now.generation = state.tables.as_ref().map_or(0, |t| t.generation) + 1;
         now.epoch = epoch;
         apply(now, &state.layout, updates)?;
-        (state.tables, state.last) = (Some(tables), last);
+        state.tables = Some(tables);
+        state.last = last;
         Ok(found)
     }
 

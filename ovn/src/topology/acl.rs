@@ -21,9 +21,9 @@
 //! Two ports that reject each other's rejections would loop forever, so ICMP errors and TCP resets on their first hop
 //! are always allowed.
 //!
-//! While an interface moves, both members get its packets, and the new one does not know yet which of them are replies. If it
-//! rejected those, it would reset connections of the guest. So nothing that is sent to such an interface is rejected, only
-//! dropped.
+//! During a live migration, both members get the packets for the interface, and the target does not know yet which of
+//! them are replies. If it rejected those, it would reset connections of the guest. So packets to such an interface are
+//! dropped instead of rejected.
 
 mod terms;
 
@@ -69,45 +69,48 @@ fn group(rows: &mut Rows, facts: &Facts, net: &Network, list: &AccessList) {
     let name = group_name(list.number, net.number);
     rows.add(Table::PortGroup, key.as_str()).text("name", name.as_str());
     let members = net.ports.iter().filter(|p| p.acls.as_ref().is_some_and(|g| g.lists.contains(&list.name)));
-    let mut moves = false;
+    let mut has_migrating_port = false;
     for port in members {
         rows.add(Table::PortGroup, key.as_str()).refer("ports", net.key(&format!("port/{}", port.key)));
-        moves |= is_moving(port);
+        has_migrating_port |= is_migrating(port);
     }
     for rule in &list.rules {
-        let Some(about) = terms::matching(facts, net, rule.direction, &rule.terms) else { continue };
-        let side = near(rule.direction);
-        let word = word(rule.direction);
+        let Some(condition) = terms::matching(facts, net, rule.direction, &rule.terms) else { continue };
+        let side = port_field(rule.direction);
+        let word = direction_name(rule.direction);
         let id = format!("acl/{}/{word}/{}", list.number, rule.index);
-        let text =
-            if about.is_empty() { format!("{side} == @{name}") } else { format!("{side} == @{name} && {about}") };
+        let text = if condition.is_empty() {
+            format!("{side} == @{name}")
+        } else {
+            format!("{side} == @{name} && {condition}")
+        };
         let log = rule.logged.then(|| format!("basalt_acl{}-{word}-{}", list.number, rule.index));
-        let action = of_moving(moves, rule.direction, rule.action);
+        let action = action_during_migration(has_migrating_port, rule.direction, rule.action);
         let row = AclRow { direction: rule.direction, priority: priority(rule.action), text, action, log };
         row.add(rows, Table::PortGroup, &key, net.key(&id));
     }
 }
 
-/// Whether several members get the packets to an interface.
-fn is_moving(port: &Port) -> bool {
+/// Whether the interface's instance is migrating, so that several members get its packets.
+fn is_migrating(port: &Port) -> bool {
     port.chassis.len() > 1
 }
 
-/// The action of a rule for interfaces of which one may be moving.
-fn of_moving(moves: bool, direction: Direction, action: Action) -> Action {
-    let resets = moves && direction == Direction::Ingress && action == Action::Reject;
+/// Returns the action to use for a rule: ingress rejections become drops while one of its interfaces is migrating.
+fn action_during_migration(has_migrating_port: bool, direction: Direction, action: Action) -> Action {
+    let resets = has_migrating_port && direction == Direction::Ingress && action == Action::Reject;
     if resets { Action::Drop } else { action }
 }
 
 /// The field that matches the interface itself.
-fn near(direction: Direction) -> &'static str {
+fn port_field(direction: Direction) -> &'static str {
     match direction {
         Direction::Ingress => "outport",
         Direction::Egress => "inport",
     }
 }
 
-fn word(direction: Direction) -> &'static str {
+fn direction_name(direction: Direction) -> &'static str {
     match direction {
         Direction::Ingress => "ingress",
         Direction::Egress => "egress",
@@ -158,11 +161,11 @@ impl AclRow {
 fn defaults(rows: &mut Rows, net: &Network, port: &Port, acls: &PortAcls) {
     let group = net.key("group");
     for (direction, (action, log)) in [(Direction::Ingress, acls.ingress), (Direction::Egress, acls.egress)] {
-        let word = word(direction);
+        let word = direction_name(direction);
         // The name of a log entry is limited to 63 characters. The port is in the entry itself.
         let log = log.then(|| format!("basalt_net{}-default-{word}", net.number));
-        let text = format!("{} == \"{}\"", near(direction), port.name);
-        let action = of_moving(is_moving(port), direction, action);
+        let text = format!("{} == \"{}\"", port_field(direction), port.name);
+        let action = action_during_migration(is_migrating(port), direction, action);
         let row = AclRow { direction, priority: 100, text, action, log };
         row.add(rows, Table::PortGroup, &group, net.key(&format!("acl-default/{}/{word}", port.key)));
     }
@@ -204,7 +207,7 @@ fn baseline(rows: &mut Rows, net: &Network) {
     lines.extend(out.into_iter().map(|(word, text)| (Egress, word, text)));
     for (direction, what, text) in lines {
         let row = AclRow { direction, priority: 200, text, action: Action::Allow, log: None };
-        let key = net.key(&format!("acl-baseline/{what}/{}", word(direction)));
+        let key = net.key(&format!("acl-baseline/{what}/{}", direction_name(direction)));
         row.add(rows, Table::LogicalSwitch, &net.key("ls-int"), key);
     }
 }

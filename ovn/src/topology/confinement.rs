@@ -11,7 +11,7 @@
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 
-use basalt_model::network::subnet::checker4;
+use basalt_model::network::subnet::health_check_address;
 use ipnet::IpNet;
 
 use super::facts::Network;
@@ -36,7 +36,7 @@ pub(super) fn add(rows: &mut Rows, net: &Network) {
         all.add_rule(rows, &name, Verdict::Allow, &condition);
     }
     for tenant in &confinement.tenants {
-        // Names in matches can have fewer characters than those of projects.
+        // Project names may contain characters that OVN's match language does not allow in names.
         let digits: String = tenant.project.as_str().bytes().map(|byte| format!("{byte:02x}")).collect();
         let group = Group::add(rows, net, format!("tenant{digits}"), tenant.ports.iter());
         let reachable = group.destinations(rows, "reachable", &tenant.reachable);
@@ -59,7 +59,7 @@ fn exceptions(net: &Network) -> BTreeMap<String, String> {
     if let Some(gateway) = net.gateway4 {
         let condition = format!("ip4.dst == {} && (icmp4.type == 8 || udp.dst == {{53, 67}})", gateway.addr());
         exceptions.insert("gateway4".to_owned(), condition);
-        exceptions.insert("health-checks".to_owned(), format!("ip4.dst == {}", checker4(gateway)));
+        exceptions.insert("health-checks".to_owned(), format!("ip4.dst == {}", health_check_address(gateway)));
     }
     if let Some(gateway) = net.gateway6 {
         let condition = format!("ip6.dst == {} && (icmp6.type == 128 || udp.dst == 53)", gateway.addr());

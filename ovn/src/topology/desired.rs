@@ -26,7 +26,7 @@ struct Cached {
 }
 
 impl Desired {
-    /// For the rows of the cluster `owner`.
+    /// Creates an empty cache for the rows of the cluster `owner`.
     pub fn new(owner: Uuid) -> Self {
         Desired { owner, several_chassis: true, cached: None }
     }
@@ -35,7 +35,8 @@ impl Desired {
     pub fn adapt(&mut self, northd: Option<Release>) {
         let several = northd.is_none_or(|release| release >= Release::SEVERAL_CHASSIS);
         if several != self.several_chassis {
-            (self.several_chassis, self.cached) = (several, None);
+            self.several_chassis = several;
+            self.cached = None;
         }
     }
 
@@ -51,7 +52,7 @@ impl Desired {
         }
         let mut facts = read(view);
         if !self.several_chassis {
-            facts.bind_once();
+            facts.keep_first_chassis();
         }
         let same = self.cached.take().filter(|cached| cached.facts == facts);
         let rows = same.map_or_else(|| Arc::new(rows(self.owner, &facts)), |cached| cached.rows);

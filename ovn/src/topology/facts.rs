@@ -21,12 +21,12 @@ pub struct Facts {
 /// How guests get their IPv6 addresses.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum Mode6 {
-    /// They choose them themselves.
+    /// Guests configure their addresses by SLAAC.
     #[default]
     Slaac,
-    /// They choose them themselves, and get all other settings by DHCP.
+    /// Guests configure their addresses by SLAAC, and get all other settings by DHCPv6.
     Stateless,
-    /// By DHCP.
+    /// Guests get their addresses by DHCPv6.
     Stateful,
 }
 
@@ -77,7 +77,7 @@ pub struct Tenant {
     pub project: ProjectName,
     /// The keys of its ports.
     pub ports: Vec<String>,
-    /// What they may reach, even if it is protected.
+    /// The subnets that its ports may reach, even if they are protected.
     pub reachable: Vec<IpNet>,
 }
 
@@ -185,7 +185,7 @@ pub struct Peering {
 
 impl Facts {
     /// Leaves each port only its first chassis: before OVN 22.06, no chassis matches a list of them.
-    pub(super) fn bind_once(&mut self) {
+    pub(super) fn keep_first_chassis(&mut self) {
         self.networks.iter_mut().flat_map(|net| &mut net.ports).for_each(|port| port.chassis.truncate(1));
     }
 }

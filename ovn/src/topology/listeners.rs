@@ -63,7 +63,10 @@ impl Balancer<'_> {
         if self.listener.answered {
             row.put("options", "neighbor_responder", "all");
         }
-        if let Some(check) = self.listener.check.filter(|_| self.protocol.is_some() && address.is_ipv4()) {
+        if let Some(check) = self.listener.check
+            && self.protocol.is_some()
+            && address.is_ipv4()
+        {
             self.add_health_checks(rows, &key, vips, check);
         }
         rows.add(Table::LogicalRouter, net.key("lr")).refer("load_balancer", key.as_str());
@@ -72,7 +75,7 @@ impl Balancer<'_> {
 
     /// Only backends that are interfaces of ours are checked; OVN cannot check others.
     fn add_health_checks(&self, rows: &mut Rows, key: &str, vips: &BTreeMap<String, Vec<String>>, check: HealthCheck) {
-        let Some(from) = self.net.gateway4.map(subnet::checker4) else { return };
+        let Some(from) = self.net.gateway4.map(subnet::health_check_address) else { return };
         for port in &self.net.ports {
             let Some(ip) = port.ipv4.filter(|ip| self.listener.leads_to((*ip).into())) else { continue };
             rows.add(Table::LoadBalancer, key).put("ip_port_mappings", ip.to_string(), format!("{}:{from}", port.name));

@@ -9,8 +9,8 @@ use crate::nb::{Rows, Table};
 
 /// Priority of all QoS rows; our switches have no others.
 const QOS_PRIORITY: i64 = 100;
-/// In kilobits.
-const LEAST_BURST: i64 = 1_000;
+/// Minimum burst size of a meter, in kilobits.
+const MIN_BURST_KBITS: i64 = 1_000;
 
 /// Adds the rows.
 pub(super) fn add(rows: &mut Rows, net: &Network) {
@@ -76,8 +76,9 @@ fn logical(rows: &mut Rows, net: &Network, port: &Port, key: &str) {
         row.boolean("enabled", false);
     }
     if !port.chassis.is_empty() {
-        // With several, each gets all packets. `activation-strategy`, which drops them until the guest announces
-        // itself, is not set: the agent lets the target keep only those that arrive while the guest is paused.
+        // With several chassis, each gets all packets. `activation-strategy`, which drops them until the guest
+        // announces itself, is not set: the agent makes the target keep only those that arrive while the guest is
+        // paused.
         row.put("options", "requested-chassis", port.chassis.join(","));
     }
     if net.gateway4.is_some() && net.lease4.is_some() && port.ipv4.is_some() {
@@ -106,7 +107,11 @@ fn limits(rows: &mut Rows, net: &Network, port: &Port) {
         let row = rows.add(Table::Qos, key.as_str());
         row.integer("priority", QOS_PRIORITY).text("direction", direction);
         row.text("match", format!("{side} == \"{}\"", port.name));
-        row.put_integer("bandwidth", "rate", kbits).put_integer("bandwidth", "burst", (kbits / 10).max(LEAST_BURST));
+        row.put_integer("bandwidth", "rate", kbits).put_integer(
+            "bandwidth",
+            "burst",
+            (kbits / 10).max(MIN_BURST_KBITS),
+        );
         rows.add(Table::LogicalSwitch, net.key("ls-int")).refer("qos_rules", key);
     }
 }

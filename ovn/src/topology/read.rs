@@ -16,7 +16,7 @@ use ipnet::{IpNet, Ipv4Net, Ipv6Net};
 use super::facts::{Confinement, Facts, Mode6, Network, Outside, Port, priorities};
 
 /// Duration of a DHCP lease, in seconds. An interface keeps its address for its lifetime.
-const LEASE: u32 = 3600;
+const LEASE_SECONDS: u32 = 3600;
 
 /// Reads all logical networks. An interface is left out until it has a hardware address and all addresses that its
 /// network assigns.
@@ -49,12 +49,12 @@ pub fn read(state: &ClusterState) -> Facts {
     Facts { networks: networks.into_values().collect(), lists: objects::lists(state), sets: objects::sets(state) }
 }
 
-/// Chassis that can be gateways: those of members with the OVN role, or of all if none has it; of these, the members in
-/// service, or all if none is.
+/// Returns the chassis that can be gateways. Members with the OVN role are preferred, and among them those that are not
+/// evacuated. A preference that no member meets is ignored.
 fn gateway_chassis(state: &ClusterState) -> Vec<String> {
     let all: Vec<&Member> = state.members.values().filter(|member| member.announced.chassis.is_some()).collect();
-    let given = or_all(all, |member| member.roles.contains(&Role::OvnChassis));
-    let active = or_all(given, |member| member.duty == Duty::Active);
+    let given = matching_or_all(all, |member| member.roles.contains(&Role::OvnChassis));
+    let active = matching_or_all(given, |member| member.duty == Duty::Active);
     active.into_iter().filter_map(|member| member.announced.chassis.clone()).collect()
 }
 
@@ -69,7 +69,7 @@ pub fn gateways(state: &ClusterState, network: &model::Network) -> Vec<String> {
 }
 
 /// The members that match, or all if none does.
-fn or_all(all: Vec<&Member>, fits: impl Fn(&Member) -> bool) -> Vec<&Member> {
+fn matching_or_all(all: Vec<&Member>, fits: impl Fn(&Member) -> bool) -> Vec<&Member> {
     let some: Vec<&Member> = all.iter().copied().filter(|member| fits(member)).collect();
     if some.is_empty() { all } else { some }
 }
@@ -84,7 +84,7 @@ fn network(state: &ClusterState, network: &model::Network, chassis: &[String]) -
         mac: router_mac(state.cluster_id, network.number),
         gateway4,
         gateway6,
-        lease4: network.dhcp().then_some(LEASE),
+        lease4: network.dhcp().then_some(LEASE_SECONDS),
         // Guests cannot choose their own address in a prefix longer than /64.
         mode6: if gateway6.is_some_and(|net| net.prefix_len() > 64) { Mode6::Stateful } else { Mode6::Stateless },
         mtu: u32::try_from(logical::BRIDGE_MTU.of(&network.config)).unwrap_or(u32::MAX),
@@ -117,8 +117,8 @@ fn outside(network: &model::Network, uplink: &model::Network, chassis: &[String]
     let at6 = network.router.ipv6.zip(next6);
     let addresses4 = at4.and_then(|(ip, net)| Ipv4Net::new(ip, net.prefix_len()).ok()).map(IpNet::V4);
     let addresses6 = at6.and_then(|(ip, net)| Ipv6Net::new(ip, net.prefix_len()).ok()).map(IpNet::V6);
-    let snat4 = network.subnet4().filter(|_| network.nat(true)).zip(at4);
-    let snat6 = network.subnet6().filter(|_| network.nat(false)).zip(at6);
+    let snat4 = if network.nat(true) { network.subnet4().zip(at4) } else { None };
+    let snat6 = if network.nat(false) { network.subnet6().zip(at6) } else { None };
     let snat4 = snat4.map(|(net, (ip, _))| (IpNet::V4(net.trunc()), IpAddr::V4(ip)));
     let snat6 = snat6.map(|(net, (ip, _))| (IpNet::V6(net.trunc()), IpAddr::V6(ip)));
     let hop4 = at4.map(|(_, net)| IpAddr::V4(net.addr()));
@@ -133,9 +133,9 @@ fn outside(network: &model::Network, uplink: &model::Network, chassis: &[String]
 }
 
 fn interface(state: &ClusterState, port: &port::Port<'_>) -> Option<Port> {
-    let held = port.address.filter(|held| port.network.goes_by(&held.network));
-    let ipv4 = held.and_then(|held| held.ipv4);
-    let ipv6 = held.and_then(|held| held.ipv6);
+    let assigned = port.address.filter(|assigned| port.network.has_id(&assigned.network));
+    let ipv4 = assigned.and_then(|assigned| assigned.ipv4);
+    let ipv6 = assigned.and_then(|assigned| assigned.ipv6);
     let lacks =
         port.network.subnet4().is_some() && ipv4.is_none() || port.network.subnet6().is_some() && ipv6.is_none();
     if lacks {
@@ -168,22 +168,22 @@ fn proxied(
 ) -> BTreeSet<IpAddr> {
     let network = port.network;
     let uplink = network.uplink().and_then(|name| state.networks.get(&name));
-    if !uplink.is_some_and(listen::answered) {
+    if !uplink.is_some_and(listen::uses_l2_proxy) {
         return BTreeSet::new();
     }
-    let visible4 = ipv4.filter(|_| !network.nat(true)).map(IpAddr::V4);
-    let visible6 = ipv6.filter(|_| !network.nat(false)).map(IpAddr::V6);
-    let external = port.logical.external_routes.iter().flat_map(listen::each);
+    let visible4 = if network.nat(true) { None } else { ipv4.map(IpAddr::V4) };
+    let visible6 = if network.nat(false) { None } else { ipv6.map(IpAddr::V6) };
+    let external = port.logical.external_routes.iter().flat_map(listen::proxied_addresses);
     visible4.into_iter().chain(visible6).chain(external).collect()
 }
 
-/// The chassis where the instance may be connected: its owner and the target of its move. The target comes first as
-/// soon as the guest is down for the move, so that OVN has switched over by the time the guest resumes.
+/// Returns the chassis where the instance may be connected: its owner and the target of its migration. The target comes
+/// first as soon as the guest is paused for the cutover, so that OVN has switched over when it resumes.
 fn chassis(state: &ClusterState, instance: &Instance) -> Vec<String> {
     let owner = instance.placement.owner().map(|(node, _)| node);
     let moving = instance.placement.moving();
-    let mut nodes: Vec<_> = owner.into_iter().chain(moving.and_then(|on_its_way| on_its_way.to)).collect();
-    if moving.and_then(Move::stage).is_some_and(LiveStage::rests) {
+    let mut nodes: Vec<_> = owner.into_iter().chain(moving.and_then(|migration| migration.to)).collect();
+    if moving.and_then(Move::stage).is_some_and(LiveStage::is_guest_halted) {
         nodes.reverse();
     }
     nodes.dedup();

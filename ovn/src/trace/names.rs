@@ -7,7 +7,7 @@ use crate::ovsdb::value::Datum;
 use crate::topology::Facts;
 
 /// Added by northd to the priority of an ACL.
-const OFFSET: i64 = 1000;
+const ACL_PRIORITY_OFFSET: i64 = 1000;
 
 /// The names for one trace.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -21,7 +21,7 @@ pub struct Names {
 #[derive(Debug, Clone, PartialEq, Eq)]
 struct Rule {
     priority: i64,
-    about: String,
+    condition: String,
     name: String,
 }
 
@@ -43,29 +43,29 @@ impl Names {
                 Some(Value::Plain(datum)) => Some(datum),
                 Some(Value::Refs(_)) | None => None,
             };
-            let priority = plain("priority").and_then(Datum::as_integer)? + OFFSET;
-            let about = plain("match").and_then(Datum::as_str)?.to_owned();
-            Some(Rule { priority, about, name: rule(facts, &id.key)? })
+            let priority = plain("priority").and_then(Datum::as_integer)? + ACL_PRIORITY_OFFSET;
+            let condition = plain("match").and_then(Datum::as_str)?.to_owned();
+            Some(Rule { priority, condition, name: rule(facts, &id.key)? })
         });
         let mut rules: Vec<Rule> = rules.collect();
         // If several matches are part of a flow's text, the longest one is the right one.
-        rules.sort_by_key(|rule| std::cmp::Reverse(rule.about.len()));
+        rules.sort_by_key(|rule| std::cmp::Reverse(rule.condition.len()));
         Names { ports: BTreeMap::new(), datapaths, rules }
     }
 
-    /// The display name of a logical port, or its own.
+    /// The display name of a logical port, or else its name in OVN.
     pub fn port(&self, port: &str) -> String {
         self.ports.get(port).cloned().unwrap_or_else(|| port.to_owned())
     }
 
-    /// The display name of a datapath, or its own.
+    /// The display name of a datapath, or else its name in OVN.
     pub fn datapath(&self, datapath: &str) -> String {
         self.datapaths.get(datapath).cloned().unwrap_or_else(|| datapath.to_owned())
     }
 
     /// The rule that a flow was generated from.
-    pub(super) fn rule(&self, priority: i64, about: &str) -> Option<&str> {
-        let is = |rule: &&Rule| rule.priority == priority && about.contains(&rule.about);
+    pub(super) fn rule(&self, priority: i64, condition: &str) -> Option<&str> {
+        let is = |rule: &&Rule| rule.priority == priority && condition.contains(&rule.condition);
         self.rules.iter().find(is).map(|rule| rule.name.as_str())
     }
 }

@@ -16,9 +16,6 @@ pub enum PacketError {
 }
 
 /// The packet that the interface with this logical port would send.
-///
-/// # Errors
-/// See [`PacketError`].
 pub fn packet(facts: &Facts, port: &str, to: IpAddr, payload: Payload) -> Result<Packet, PacketError> {
     let found = facts.networks.iter().find_map(|net| Some((net, net.ports.iter().find(|p| p.name == port)?)));
     let unready = || PacketError::Invalid("instance: its interface has no address yet, or is not placed".into());
@@ -30,7 +27,7 @@ pub fn packet(facts: &Facts, port: &str, to: IpAddr, payload: Payload) -> Result
     if own == to {
         return Err(PacketError::Invalid(format!("address: {to} is the interface's own")));
     }
-    let next = next(net, to).ok_or_else(|| {
+    let next = next_hop_mac(net, to).ok_or_else(|| {
         if inside(net, to) {
             PacketError::NoNeighbour(format!(
                 "no interface of network {} has {to}, so nothing responds at that address",
@@ -49,7 +46,7 @@ fn inside(net: &Network, to: IpAddr) -> bool {
 }
 
 /// The hardware address that the guest would send the packet to.
-fn next(net: &Network, to: IpAddr) -> Option<basalt_model::Mac> {
+fn next_hop_mac(net: &Network, to: IpAddr) -> Option<basalt_model::Mac> {
     let router = match to {
         IpAddr::V4(_) => net.gateway4.map(|gateway| IpAddr::V4(gateway.addr())),
         IpAddr::V6(_) => net.gateway6.map(|gateway| IpAddr::V6(gateway.addr())),

@@ -13,7 +13,7 @@ use super::{End, Names, PacketPath, Step};
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 struct Flow {
     table: String,
-    about: String,
+    condition: String,
     priority: i64,
 }
 
@@ -25,7 +25,7 @@ pub fn read(text: &str, names: &Names) -> PacketPath {
         at: String::new(),
         flow: Flow::default(),
         steps: Vec::new(),
-        asks: None,
+        unresolved_neighbour: None,
         hop: None,
         rule: None,
     };
@@ -47,7 +47,7 @@ struct Reader<'a> {
     steps: Vec<Step>,
     /// The next hop whose hardware address is being resolved. From then on the trace follows that request, not the
     /// packet.
-    asks: Option<String>,
+    unresolved_neighbour: Option<String>,
     /// The next hop chosen by the router.
     hop: Option<String>,
     /// The last matching rule of an access list. Newer versions match rules in one table, and apply the verdict in the
@@ -63,7 +63,7 @@ impl Reader<'_> {
         }
         if let Some(flow) = flow(line) {
             if is_acl(&flow.table)
-                && let Some(rule) = self.names.rule(flow.priority, &flow.about)
+                && let Some(rule) = self.names.rule(flow.priority, &flow.condition)
             {
                 self.rule = Some(rule.to_owned());
             }
@@ -102,7 +102,7 @@ impl Reader<'_> {
         }
         if line == "drop;" {
             // One dropped copy of a broadcast says nothing about the others.
-            let broadcast = self.asks.is_some();
+            let broadcast = self.unresolved_neighbour.is_some();
             return (!broadcast).then(|| End::Dropped { by: self.dropped_by() });
         }
         self.note(line);
@@ -146,21 +146,21 @@ impl Reader<'_> {
         if line.starts_with("arp {") || line.starts_with("nd_ns {") {
             let neighbour = self.hop.clone().unwrap_or_else(|| "the destination".into());
             self.add_step(format!("requests the unknown hardware address of {neighbour}"));
-            self.asks = Some(neighbour);
+            self.unresolved_neighbour = Some(neighbour);
         }
     }
 
     fn allow(&mut self) {
-        let rule = self.names.rule(self.flow.priority, &self.flow.about);
+        let rule = self.names.rule(self.flow.priority, &self.flow.condition);
         if let Some(rule) = rule.map(|rule| format!("allowed: {rule}")) {
             self.add_step(rule);
         }
     }
 
     fn leave(&mut self, port: &str, kind: &str) -> Option<End> {
-        match (kind, self.asks.take()) {
-            ("patch", asks) => {
-                self.asks = asks;
+        match (kind, self.unresolved_neighbour.take()) {
+            ("patch", unresolved_neighbour) => {
+                self.unresolved_neighbour = unresolved_neighbour;
                 None
             }
             ("localnet", Some(neighbour)) => Some(End::Asks { neighbour }),
@@ -188,7 +188,7 @@ impl Reader<'_> {
             ("lr_in_ip_routing" | "lr_in_ip_routing_ecmp", _) => format!("{at}: no route to the destination"),
             ("lr_in_policy", _) => format!("{at}: the source address is not in this network"),
             ("lr_in_admission", _) => format!("{at}: the packet is not addressed to the router"),
-            (table, _) => format!("{at}: table {table}: {} (priority {})", self.flow.about, self.flow.priority),
+            (table, _) => format!("{at}: table {table}: {} (priority {})", self.flow.condition, self.flow.priority),
         }
     }
 }
@@ -198,15 +198,15 @@ fn is_acl(table: &str) -> bool {
     table.starts_with("ls_in_acl") || table.starts_with("ls_out_acl")
 }
 
-/// ` 4. ls_out_acl (northd.c:6543): MATCH, priority P, uuid U`
+/// Parses a flow line: ` 4. ls_out_acl (northd.c:6543): MATCH, priority P, uuid U`.
 fn flow(line: &str) -> Option<Flow> {
     let (number, rest) = line.split_once(". ")?;
     number.parse::<u8>().ok()?;
     let (head, rest) = rest.split_once(": ")?;
     let table = head.split(' ').next()?.to_owned();
-    let (about, tail) = rest.rsplit_once(", priority ")?;
+    let (condition, tail) = rest.rsplit_once(", priority ")?;
     let priority = tail.split(',').next()?.trim().parse().ok()?;
-    Some(Flow { table, about: about.to_owned(), priority })
+    Some(Flow { table, condition: condition.to_owned(), priority })
 }
 
 /// The quoted text after `after`.

@@ -18,22 +18,13 @@ pub enum Error {
     Uninitialised,
     /// The bridge does not exist.
     #[error("Open vSwitch: there is no bridge {bridge}; ovn-controller creates the integration bridge when it runs")]
-    NoBridge {
-        /// Its name.
-        bridge: String,
-    },
+    NoBridge { bridge: String },
     /// Somebody else uses the device.
     #[error("Open vSwitch: interface {interface} is already a port that Basalt does not manage; it was not changed")]
-    Foreign {
-        /// The device.
-        interface: String,
-    },
+    Foreign { interface: String },
     /// The name cannot be part of a bridge mapping.
     #[error("Open vSwitch: {name:?} cannot be part of a mapping; a valid name is not empty and contains no ':' or ','")]
-    Name {
-        /// The name.
-        name: String,
-    },
+    Name { name: String },
     /// The daemon has not applied the configuration in time.
     #[error("Open vSwitch: the change was not applied within {deadline:?}; is ovs-vswitchd running?")]
     NotApplied {
@@ -43,7 +34,6 @@ pub enum Error {
     /// The logical port is not up.
     #[error("Open vSwitch: logical port {iface_id} is not up after {deadline:?}: {why}")]
     NotUp {
-        /// Its name.
         iface_id: String,
         /// The time limit.
         deadline: Duration,

@@ -72,7 +72,10 @@ fn bound(tables: &Tables, wanted: impl Fn(&Datum) -> bool) -> Vec<BoundPort> {
     let mut found = Vec::new();
     for row in tables.table("Interface").values() {
         let external = row.get("external_ids").unwrap_or(&none);
-        let Some(interface) = row.get("name").and_then(Datum::as_str).filter(|_| wanted(external)) else { continue };
+        let Some(interface) = row.get("name").and_then(Datum::as_str) else { continue };
+        if !wanted(external) {
+            continue;
+        }
         let text = |column: &str| row.get(column).and_then(Datum::as_str).filter(|t| !t.is_empty()).map(str::to_owned);
         let port = named(tables.table("Port"), interface).map(|(id, _)| id);
         let bridge = port.and_then(|port| bridge_of(tables, port)).and_then(|(_, row)| row.get("name"));
@@ -243,7 +246,7 @@ fn detach(tables: &Tables, port: Uuid) -> Vec<Operation> {
 }
 
 /// Increments the configuration number for the daemon, and reads it back: two operations that must come last.
-pub(super) fn bump(tables: &Tables) -> Result<[Operation; 2], Error> {
+pub(super) fn increment_next_cfg(tables: &Tables) -> Result<[Operation; 2], Error> {
     let (id, _) = root(tables)?;
     let next = Mutation { column: "next_cfg".into(), mutator: Mutator::Add, value: 1.into() };
     Ok([

@@ -30,12 +30,12 @@ pub use need::{Need, Needs};
 pub use rights::Rights;
 pub use role::{Permission, Role};
 
-/// Who may do what.
+/// The groups, identities and logins of the cluster.
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Access {
     pub groups: Table<AuthGroupName, Group>,
-    /// By the name that the identity provider uses.
+    /// Indexed by the group name that the identity provider uses.
     pub provider_groups: Table<String, ProviderGroup>,
     pub identities: Table<IdentityId, Identity>,
     pub logins: login::Logins,
@@ -50,7 +50,7 @@ impl Access {
     }
 
     /// Describes every invariant that is violated.
-    pub fn broken(&self, facts: &dyn Facts) -> Vec<String> {
+    pub fn violations(&self, facts: &dyn Facts) -> Vec<String> {
         let of_identities = self.identities.values().flat_map(|identity| &identity.groups);
         let named = of_identities.chain(self.provider_groups.values().flat_map(|mapping| &mapping.groups));
         let groups = named.filter(|name| !self.groups.contains_key(*name)).map(|name| format!("no group {name}"));
@@ -61,11 +61,11 @@ impl Access {
     }
 }
 
-/// What access depends on in the rest of the state.
+/// The queries that access control makes about the rest of the cluster state.
 pub trait Facts {
     fn has_project(&self, name: &ProjectName) -> bool;
 
-    /// Returns the projects that a project manager reaches.
+    /// Returns the projects that a project manager may manage.
     fn tenants(&self) -> Vec<ProjectName>;
 
     /// Returns the permissions that a certificate has without any group; `None` if it is not trusted.

@@ -78,7 +78,7 @@ impl Acl {
 
     /// Returns the first field, such as `ingress[0].source`, that matches on something other than addresses. Only
     /// logical networks can evaluate such rules.
-    pub fn beyond_bridges(&self) -> Option<String> {
+    pub fn ovn_only_field(&self) -> Option<String> {
         let named = |s: &Subject| !matches!(s, Subject::Net(_) | Subject::Range(..) | Subject::Set(_));
         let lists = [("ingress", Direction::Ingress, &self.ingress), ("egress", Direction::Egress, &self.egress)];
         lists.into_iter().find_map(|(list, direction, rules)| {
@@ -151,26 +151,23 @@ impl Terms {
     }
 }
 
-/// Parses a rule.
-///
-/// # Errors
-/// Names the field that is wrong, or that contradicts another.
+/// Parses a rule. An error names the field that is invalid, or that contradicts another.
 pub fn terms(rule: &Rule, direction: Direction) -> Result<Terms, InvalidKey> {
     let protocol = protocol(rule)?;
-    let near = "only addresses and address sets: lists and @ subjects are for the other end";
+    let near_side_error = "only addresses and address sets: lists and @ subjects are for the other end";
     let side = |field: &str, text: &str, far: bool| -> Result<Vec<Subject>, InvalidKey> {
         let all = text.split(',').map(str::trim).filter(|part| !part.is_empty());
         let all = all.map(|part| subject(part).map_err(|why| bad(field, why)));
         let all: Vec<Subject> = all.collect::<Result<_, _>>()?;
         if all.iter().any(|s| !far && !matches!(s, Subject::Net(_) | Subject::Range(..) | Subject::Set(_))) {
-            Err(bad(field, near))
+            Err(bad(field, near_side_error))
         } else {
             Ok(all)
         }
     };
     let sources = side("source", &rule.source, direction == Direction::Ingress)?;
     let destinations = side("destination", &rule.destination, direction == Direction::Egress)?;
-    one_family(&sources, &destinations, &protocol)?;
+    check_common_family(&sources, &destinations, &protocol)?;
     Ok(Terms { sources, destinations, protocol })
 }
 
@@ -214,7 +211,7 @@ fn subject(part: &str) -> Result<Subject, String> {
 }
 
 /// Returns whether a subject is IPv4; `None` if it is not an address and covers both families.
-fn family(subject: &Subject) -> Option<bool> {
+fn is_ipv4_subject(subject: &Subject) -> Option<bool> {
     match subject {
         Subject::Net(net) => Some(net.addr().is_ipv4()),
         Subject::Range(first, _) => Some(first.is_ipv4()),
@@ -224,16 +221,16 @@ fn family(subject: &Subject) -> Option<bool> {
 
 /// Checks that source, destination and protocol share an address family. A packet has only one, so the rule could not
 /// match anything otherwise.
-fn one_family(sources: &[Subject], destinations: &[Subject], protocol: &Protocol) -> Result<(), InvalidKey> {
+fn check_common_family(sources: &[Subject], destinations: &[Subject], protocol: &Protocol) -> Result<(), InvalidKey> {
     let holds = |subjects: &[Subject], v4: bool| {
-        subjects.is_empty() || subjects.iter().any(|s| family(s).is_none_or(|of| of == v4))
+        subjects.is_empty() || subjects.iter().any(|s| is_ipv4_subject(s).is_none_or(|of| of == v4))
     };
-    let spoken = |v4: bool| match protocol {
+    let protocol_allows = |v4: bool| match protocol {
         Protocol::Icmp4(..) => v4,
         Protocol::Icmp6(..) => !v4,
         Protocol::Any | Protocol::Tcp(..) | Protocol::Udp(..) => true,
     };
-    match [true, false].into_iter().any(|v4| spoken(v4) && holds(sources, v4) && holds(destinations, v4)) {
+    match [true, false].into_iter().any(|v4| protocol_allows(v4) && holds(sources, v4) && holds(destinations, v4)) {
         true => Ok(()),
         false if sources.is_empty() || destinations.is_empty() => {
             let field = if sources.is_empty() { "destination" } else { "source" };
@@ -323,7 +320,7 @@ mod tests {
     #[test]
     fn bridges_know_addresses_only() {
         let acl = |pairs: &[(&str, &str)]| {
-            Acl { egress: vec![rule(&[]), rule(pairs)], ..Acl::new(AclName::new("web").unwrap()) }.beyond_bridges()
+            Acl { egress: vec![rule(&[]), rule(pairs)], ..Acl::new(AclName::new("web").unwrap()) }.ovn_only_field()
         };
         assert_eq!(acl(&[("destination", "10.0.0.0/8,fd42::1-fd42::9,$office"), ("source", "10.0.0.1")]), None);
         for subject in ["@internal", "@external", "@net0/lab", "db"] {

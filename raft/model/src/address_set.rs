@@ -6,7 +6,7 @@ use std::net::IpAddr;
 use ipnet::IpNet;
 use serde::{Deserialize, Serialize};
 
-use crate::change::{Change, Held, Section};
+use crate::change::{Change, ProjectObject, Section};
 use crate::generation::Expect;
 use crate::keys::{self, InvalidKey};
 use crate::rejected::{Outcome, exists, invalid, next_generation, not_found};
@@ -59,10 +59,7 @@ fn net(text: &str) -> Option<IpNet> {
     text.parse::<IpNet>().ok().map(|net| net.trunc()).or_else(|| Some(text.parse::<IpAddr>().ok()?.into()))
 }
 
-/// Checks the configuration and the addresses of a set.
-///
-/// # Errors
-/// Names the invalid key or field.
+/// Checks the configuration and the addresses of a set. An error names the invalid key or field.
 pub fn check(set: &AddressSet, level: u32) -> Result<(), InvalidKey> {
     if let Err(wrong) = keys::validate(keys::address_set::TABLE, &set.config, level)
         && let Some(first) = wrong.into_iter().next()
@@ -80,7 +77,7 @@ pub fn check(set: &AddressSet, level: u32) -> Result<(), InvalidKey> {
     Ok(())
 }
 
-/// Address sets, which rules of access control lists refer to.
+/// Commands that change address sets.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum AddressSetCommand {
     Put { set: Box<AddressSet>, expect: Expect },
@@ -93,18 +90,18 @@ impl Change for AddressSetCommand {
         match self {
             AddressSetCommand::Put { set, expect } => put(state, set, *expect),
             AddressSetCommand::Rename { name, to } => {
-                let set = unused(state, name)?;
-                let fresh = name.beside(to.clone());
-                if state.address_sets.contains_key(&fresh) {
+                let set = find_unused(state, name)?;
+                let new_key = name.in_same_project(to.clone());
+                if state.address_sets.contains_key(&new_key) {
                     return Err(exists(WHAT, to));
                 }
                 state.address_sets.remove(name);
                 let renamed = AddressSet { name: to.clone(), generation: set.generation.next(), ..set };
-                state.address_sets.insert(fresh, renamed);
+                state.address_sets.insert(new_key, renamed);
                 Ok(())
             }
             AddressSetCommand::Remove(name) => {
-                unused(state, name)?;
+                find_unused(state, name)?;
                 state.address_sets.remove(name);
                 Ok(())
             }
@@ -115,28 +112,29 @@ impl Change for AddressSetCommand {
         2
     }
 
-    fn held(state: &ClusterState, project: &ProjectName) -> Vec<Held<Self>> {
-        let held = |id: &SetKey| Held {
+    fn project_objects(state: &ClusterState, project: &ProjectName) -> Vec<ProjectObject<Self>> {
+        let to_object = |id: &SetKey| ProjectObject {
             section: Section::Networks,
             what: WHAT,
             collection: "network-address-sets",
             name: id.name.to_string(),
             removal: Some(AddressSetCommand::Remove(id.clone())),
         };
-        state.address_sets.keys().filter(|id| id.project == *project).map(held).collect()
+        state.address_sets.keys().filter(|id| id.project == *project).map(to_object).collect()
     }
 
-    fn broken(state: &ClusterState, broken: &mut Vec<String>) {
+    fn check_invariants(state: &ClusterState, violations: &mut Vec<String>) {
         for (id, set) in state.address_sets.iter() {
             let name = &set.name;
             if *id != set.id() || state.network_project(&set.project) != set.project {
-                broken.push(format!("network address set {name} is kept under another name, or in a wrong project"));
+                violations
+                    .push(format!("network address set {name} is kept under another name, or in a wrong project"));
             }
             if set.number == 0 || set.number > state.address_sets_numbered {
-                broken.push(format!("network address set {name} has a number that was not given out"));
+                violations.push(format!("network address set {name} has a number that was not given out"));
             }
             if let Err(why) = check(set, state.feature_level) {
-                broken.push(format!("network address set {name} may not be as it is: {why}"));
+                violations.push(format!("network address set {name} may not be as it is: {why}"));
             }
         }
     }
@@ -155,7 +153,7 @@ fn put(state: &mut ClusterState, set: &AddressSet, expect: Expect) -> Outcome {
 }
 
 /// Returns the set, if no rule refers to it.
-fn unused(state: &ClusterState, id: &SetKey) -> Result<AddressSet, Rejected> {
+fn find_unused(state: &ClusterState, id: &SetKey) -> Result<AddressSet, Rejected> {
     let set = state.address_sets.get(id).cloned().ok_or_else(|| not_found(WHAT, &id.name))?;
     match state.address_set_users(id).into_iter().next() {
         Some(user) => Err(Rejected::Taken(format!("{WHAT} {} is used by {user}", id.name))),

@@ -1,7 +1,7 @@
-//! Applies commands to the state. Apply validates choices; it never makes any.
+//! Applies commands to the state. Apply only validates the choices in a command; it never makes any.
 //!
-//! One file per kind of object, with its implementation of `Change`; small kinds have theirs beside the record. Each
-//! handler checks everything before it changes anything, so a refused command leaves the state unchanged.
+//! Each kind of object has one file with its implementation of `Change`; for small kinds, that is next to the record
+//! type. Each handler checks everything before it changes anything, so a refused command leaves the state unchanged.
 
 mod access;
 mod acl;
@@ -59,17 +59,14 @@ pub struct Applied {
 }
 
 impl ClusterState {
-    /// Applies one command. The result depends only on the state and the command.
-    ///
-    /// # Errors
-    /// Returns the refusal; the state is unchanged.
+    /// Applies one command. The result depends only on the state and the command. A refused command changes nothing.
     pub fn apply(&mut self, command: &Command) -> Result<(), Rejected> {
         let before = (!self.volumes.is_empty() && self.has_shared_pools()).then(|| self.clone());
         self.apply_change(command)?;
         if let Some(before) = before {
-            volume::shared::follow(self, &before).inspect_err(|_| self.clone_from(&before))?;
+            volume::shared::move_to_instances(self, &before).inspect_err(|_| self.clone_from(&before))?;
         }
-        snapshot_group::follow(self);
+        snapshot_group::propagate_stages(self);
         Ok(())
     }
 

@@ -5,8 +5,8 @@
 //!                    |                                      ^
 //!                    +--owner--> Failed ----user Delete-----+      the volume moves away, or is replaced: Deleting
 //! ```
-//! A backup is this record and a snapshot of the volume with the same id, which users do not see among the others. The
-//! file is made of both while it is downloaded, so it takes no space on any member.
+//! A backup consists of this record and a hidden snapshot of the volume with the same id. The backup file is generated
+//! from both during the download, so it takes no space on any member.
 
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
@@ -21,7 +21,7 @@ use crate::{BackupName, ClusterState, SnapshotId, Timestamp, VolumeId};
 pub struct Backup {
     /// Also the id of the snapshot on disk.
     pub id: SnapshotId,
-    /// A volume of a user, or the root volume of an instance.
+    /// A custom volume, or the root volume of an instance.
     pub volume: VolumeId,
     /// Unique among the backups of the volume.
     pub name: BackupName,
@@ -33,18 +33,18 @@ pub struct Backup {
     pub stage: Stage,
 }
 
-/// What the user wants the file to be.
+/// The user's options for the backup file.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct Options {
-    /// Without snapshots.
+    /// Omit the snapshots.
     pub alone: bool,
-    /// In the format of the pool's file system, where there is one.
+    /// Use the native stream format of the pool's file system, if it has one.
     pub optimized: bool,
-    /// Made of the volume as it is during the download, without a snapshot. For pools that can only copy whole volumes:
-    /// nobody writes to this one.
+    /// Read the volume itself during the download, without a snapshot. Used for pools on which a snapshot is a full
+    /// copy, if nothing writes to the volume.
     pub in_place: bool,
     pub compression: Compression,
-    /// Level 10: with a backup of each storage volume of the instance: see [`crate::snapshot_group`].
+    /// Level 10: include a backup of each storage volume of the instance. See [`crate::snapshot_group`].
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub with_volumes: bool,
 }

@@ -16,10 +16,10 @@ use crate::keys::{self as tables, InvalidKey, backup_target as keys};
 use crate::schedule::Schedule;
 use crate::{BackupTargetName, ClusterState, Generation, NodeId, SnapshotId, Timestamp, VolumeId};
 
-/// What users call it.
+/// Name of this kind of object in messages.
 pub(crate) const WHAT: &str = "backup target";
 
-/// Kind of place.
+/// Storage driver of a backup target.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum BackupTargetKind {
     /// A directory on one member.
@@ -52,7 +52,7 @@ pub struct BackupTarget {
     /// Keys of [`crate::keys::backup_target`].
     pub config: Config,
     pub generation: Generation,
-    /// The last backup that was restored to see whether it can be.
+    /// Result of the last trial restore from this target.
     #[serde(default)]
     pub verified: Option<Verified>,
 }
@@ -61,7 +61,7 @@ pub struct BackupTarget {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Verified {
     pub at: Timestamp,
-    /// What the backup is of, for people.
+    /// Human-readable name of the instance or volume that was restored.
     pub what: String,
     pub failed: Option<String>,
 }
@@ -71,18 +71,18 @@ pub struct Verified {
 pub struct Series {
     /// Names the series in the target: the id of the volume, or of the one that it was moved from.
     pub id: VolumeId,
-    /// The backup that is being made, as a snapshot of the volume.
+    /// Snapshot id of the backup in progress.
     pub current: Option<SnapshotId>,
     pub last: Option<Run>,
-    /// When the last backup was made that succeeded.
+    /// Time of the last successful backup.
     pub newest: Timestamp,
     /// Level 10: the last trial restore of one of its backups.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub trial: Option<Verified>,
-    /// Level 10: when the last trial restore ended that succeeded.
+    /// Level 10: end time of the last successful trial restore.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub verified_at: Option<Timestamp>,
-    /// Level 11: what the volume's owner last found in the target.
+    /// Level 11: result of the last check of the target by the volume's owner.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub contents: Option<Contents>,
 }
@@ -101,7 +101,7 @@ impl Series {
         }
     }
 
-    /// Returns what the target has of this series, unless a backup was made after it was checked.
+    /// Returns the result of the last check, unless a later backup has outdated it.
     pub fn contents(&self) -> Option<Contents> {
         self.contents.filter(|contents| contents.newest == self.newest)
     }
@@ -115,27 +115,28 @@ impl Series {
     }
 }
 
-/// What a target has of a series. Only the target knows which backups are damaged or were deleted.
+/// State of a series as found in the target. Only the target shows which backups are damaged or were deleted.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Contents {
     /// [`Series::newest`] when the target was read. A later backup supersedes this.
     pub newest: Timestamp,
-    /// When the newest backup was made that is not known to be damaged.
+    /// Time of the newest backup that is not known to be damaged.
     pub last_good: Option<Timestamp>,
     /// Number of backups that are damaged, or build on one that is.
     pub damaged: usize,
 }
 
-/// An attempt to make a backup, which is over.
+/// A finished backup attempt.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Run {
     pub id: SnapshotId,
-    /// When it ended.
+    /// End time of the attempt.
     pub at: Timestamp,
     pub failed: Option<String>,
 }
 
-/// How many backups a series keeps: the first one of each of the last hours, days, weeks and months that have any.
+/// Retention policy: a series keeps the first backup of each of this many recent hours, days, weeks and months that
+/// have a backup.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Keep {
     pub hourly: usize,
@@ -160,16 +161,13 @@ impl BackupTarget {
         }
     }
 
-    /// Returns when backups are made of what has no schedule of its own.
+    /// Returns the schedule for instances and volumes that have none of their own.
     pub fn schedule(&self) -> Schedule {
         keys::SCHEDULE.of(&self.config)
     }
 }
 
-/// Checks a target as all members of a cluster at this feature level do.
-///
-/// # Errors
-/// Names the key that is wrong, or missing.
+/// Validates a target by the rules of this feature level. An error names the key that is invalid or missing.
 pub fn check(backup_target: &BackupTarget, level: u32) -> Result<(), InvalidKey> {
     if let Err(wrong) = tables::validate(keys::TABLE, &backup_target.config, level)
         && let Some(first) = wrong.into_iter().next()
@@ -189,7 +187,7 @@ pub fn check(backup_target: &BackupTarget, level: u32) -> Result<(), InvalidKey>
             Some(path) if !path.starts_with('/') || path.split('/').any(|part| part == "..") => {
                 Err(wrong(keys::PATH.name(), "is not an absolute path without .."))
             }
-            Some(_) => match backup_target.config.keys().find(|key| keys::is_of_store(key)) {
+            Some(_) => match backup_target.config.keys().find(|key| keys::is_s3_key(key)) {
                 Some(key) => Err(wrong(key, "is for S3 targets only")),
                 None => Ok(()),
             },
@@ -244,7 +242,7 @@ impl ClusterState {
         target.verified.iter().chain(earlier).filter(|trial| trial.failed.is_some()).collect()
     }
 
-    /// Returns the URLs of what names a target in its own configuration.
+    /// Returns the URLs of the instances, profiles and volumes that name a target in their own configuration.
     pub fn backup_target_users(&self, backup_target: &BackupTargetName) -> Vec<String> {
         let names = |config: &Config| tables::instance::BACKUPS_TARGET.text(config) == Some(backup_target.as_str());
         let instances = self.instances.values().filter(|instance| names(&instance.spec.config));

@@ -5,17 +5,17 @@ use crate::instance::Spec;
 use crate::{ClusterState, ProjectName};
 
 impl ClusterState {
-    /// Returns the name of a device that only its present member may have: without it, the instance cannot start elsewhere.
+    /// Returns the name of a device that depends on the instance's current member, and so prevents a start elsewhere.
     pub fn bound_device(&self, project: &ProjectName, spec: &Spec) -> Option<String> {
         self.bound_devices(project, spec).into_iter().next()
     }
 
-    /// Returns all such devices.
+    /// Returns the names of all devices that depend on the instance's current member.
     pub(crate) fn bound_devices(&self, project: &ProjectName, spec: &Spec) -> Vec<String> {
         let is_bound = |device: &Device| {
             // An engine ignores devices that it does not support.
             let is_used = device.check_engine(spec.default_engine()).is_ok();
-            // Every member has the managed bridges, however the interface names them.
+            // Managed bridges exist on every member, whether the interface names them with `network` or with `parent`.
             let is_everywhere = device.nic().is_some_and(|nic| self.network_on(project, nic).is_some());
             is_used && !is_everywhere && device.references().iter().any(Reference::is_local)
         };

@@ -1,8 +1,8 @@
 //! Replacement of the cluster's CA, and of the key and the certificate of every member.
 //!
-//! Each member passes through the [`Stage`]s, and enters one only after all members have reported the one before. So any
-//! two members trust each other at every moment, however long one of them is down in between. The new CA and the new
-//! certificates replace the old ones in the state with the last report.
+//! Each member passes through the [`Stage`]s, and enters a stage only after all members have reported the previous one.
+//! So any two members trust each other at every moment, however long one of them is down in between. The last report
+//! replaces the old CA and certificates in the state with the new ones.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -24,16 +24,16 @@ impl fmt::Debug for Authority {
     }
 }
 
-/// What a member has done, and has on its disk.
+/// The stage of the rotation that a member has completed and saved to its disk.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum Stage {
-    /// It trusts both CAs, and has a new key with a certificate of the new CA.
+    /// The member trusts both CAs, and has a new key with a certificate of the new CA.
     Prepared,
-    /// It knows the new certificates of all members.
+    /// The member knows the new certificates of all members.
     Informed,
-    /// It presents its new certificate.
+    /// The member presents its new certificate.
     Switched,
-    /// It trusts only the new CA.
+    /// The member trusts only the new CA.
     Retired,
 }
 
@@ -41,12 +41,12 @@ pub enum Stage {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Progress {
     pub stage: Stage,
-    /// Its new certificate.
+    /// Fingerprint of the member's new certificate.
     pub fingerprint: Fingerprint,
     pub certificate: String,
 }
 
-/// A rotation that has begun.
+/// A rotation in progress.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Rotation {
     pub authority: Authority,

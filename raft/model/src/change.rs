@@ -1,16 +1,16 @@
-//! What each kind of object defines about itself.
+//! The [`Change`] trait, which the command type of each kind of object implements.
 //!
-//! The rest of the model asks all kinds the same questions and does not know which there are. A new kind needs a module
-//! with its record, its commands and their `Change` (`address_set.rs` is a small one), a table in `state.rs`, and a row
-//! in `command.rs`; if it has configuration keys, also a file in `keys/` and a row in `keys.rs`.
+//! The rest of the model handles all kinds through this trait. A new kind needs a module with its record, its commands
+//! and their `Change` (`address_set.rs` is a small example), a table in `state.rs`, and a row in `command.rs`. If it
+//! has configuration keys, it also needs a file in `keys/` and a row in `keys.rs`.
 
 use crate::instance::Devices;
 use crate::level::LEVEL_10;
 use crate::rejected::Outcome;
 use crate::{ClusterState, ProjectName, VolumeId};
 
-/// A command for one kind of object. Only what most kinds share has a default: a new kind must not compile until it
-/// defines the rest.
+/// A command for one kind of object. Few methods have defaults, so that a new kind does not compile until it defines
+/// the others.
 pub(crate) trait Change {
     /// Applies the command. Checks everything before it changes anything, so a refused command leaves the state
     /// unchanged.
@@ -29,13 +29,13 @@ pub(crate) trait Change {
         None
     }
 
-    /// Returns the objects of this kind that a project holds.
-    fn held(state: &ClusterState, project: &ProjectName) -> Vec<Held<Self>>
+    /// Returns the objects of this kind that belong to a project.
+    fn project_objects(state: &ClusterState, project: &ProjectName) -> Vec<ProjectObject<Self>>
     where
         Self: Sized;
 
-    /// Describes every invariant of this kind that the state violates.
-    fn broken(state: &ClusterState, broken: &mut Vec<String>)
+    /// Appends a description of every invariant of this kind that the state violates.
+    fn check_invariants(state: &ClusterState, violations: &mut Vec<String>)
     where
         Self: Sized;
 }
@@ -46,9 +46,9 @@ pub(crate) enum Scope {
     One(ProjectName),
     /// All projects that use the profiles of this one.
     Profiles(ProjectName),
-    /// A project that stores more, while its configuration stays the same: only its quotas are checked.
+    /// A project that stores more data while its configuration stays the same: only its quotas are checked.
     Stored(ProjectName),
-    /// A project that gets back what it had: only its restrictions are checked.
+    /// A project whose lost objects are being recovered: only its restrictions are checked.
     Recovered(ProjectName),
 }
 
@@ -64,33 +64,33 @@ impl Scope {
     }
 }
 
-/// An object that a project holds.
+/// An object that belongs to a project.
 #[derive(Debug, Clone)]
-pub struct Held<C> {
+pub struct ProjectObject<C> {
     pub section: Section,
-    /// Kind of object, as users call it.
+    /// Name of the kind of object in messages.
     pub what: &'static str,
     /// Collection below `/1.0`.
     pub collection: &'static str,
     pub name: String,
-    /// Command that removes the object; `None` if one command cannot, or if the object goes with the project.
+    /// Command that removes the object; `None` if that takes several commands, or if it is removed with the project.
     pub removal: Option<C>,
 }
 
-impl<C> Held<C> {
+impl<C> ProjectObject<C> {
     /// Returns the URL of the object, without its project.
     pub fn path(&self) -> String {
         format!("/1.0/{}/{}", self.collection, self.name)
     }
 
-    pub(crate) fn map<D>(self, wrap: impl FnOnce(C) -> D) -> Held<D> {
-        let Held { section, what, collection, name, removal } = self;
-        Held { section, what, collection, name, removal: removal.map(wrap) }
+    pub(crate) fn map<D>(self, wrap: impl FnOnce(C) -> D) -> ProjectObject<D> {
+        let ProjectObject { section, what, collection, name, removal } = self;
+        ProjectObject { section, what, collection, name, removal: removal.map(wrap) }
     }
 }
 
-/// Section of what a project holds, in the order in which clients see them. A project has its own objects of a section,
-/// or uses those of the default project; instances are always its own.
+/// Category of a project's objects, in the order in which clients see them. For each section, a project either has its
+/// own objects or uses those of the default project. Instances are always its own.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Section {
     Instances,

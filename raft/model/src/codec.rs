@@ -23,9 +23,6 @@ impl serde::de::Error for DecodeError {
 }
 
 /// Decodes the value at the start of `bytes`. Unknown fields are ignored, as a newer release may have added them.
-///
-/// # Errors
-/// The bytes are truncated, or encode another type.
 pub fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, DecodeError> {
     T::deserialize(&mut reader::Reader::new(bytes))
 }

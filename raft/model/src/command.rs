@@ -45,7 +45,7 @@ use serde::{Deserialize, Serialize};
 
 pub use crate::access::AccessCommand;
 pub use crate::address_set::AddressSetCommand;
-use crate::change::{Change, Held};
+use crate::change::{Change, ProjectObject};
 pub use crate::generation::Expect;
 pub use crate::pending::PendingCommand;
 use crate::{ClusterState, ProjectName, device};
@@ -68,19 +68,21 @@ macro_rules! commands {
         }
 
         impl ClusterState {
-            /// Returns what a project holds. The objects can be removed in this order once no instance, rule or peering
-            /// refers to them.
-            pub fn held_by(&self, project: &ProjectName) -> Vec<Held<Command>> {
-                let mut held = Vec::new();
-                $(held.extend(<$command>::held(self, project).into_iter().map(|held| held.map(Command::$kind)));)*
-                held
+            /// Returns the objects that belong to a project. They can be removed in this order once no instance, rule
+            /// or peering refers to them.
+            pub fn objects_in_project(&self, project: &ProjectName) -> Vec<ProjectObject<Command>> {
+                let mut objects = Vec::new();
+                $(for object in <$command>::project_objects(self, project) {
+                    objects.push(object.map(Command::$kind));
+                })*
+                objects
             }
 
             /// Describes every invariant that the state violates.
-            pub(crate) fn broken(&self) -> Vec<String> {
-                let mut broken = Vec::new();
-                $(<$command>::broken(self, &mut broken);)*
-                broken
+            pub(crate) fn violations(&self) -> Vec<String> {
+                let mut violations = Vec::new();
+                $(<$command>::check_invariants(self, &mut violations);)*
+                violations
             }
         }
     };

@@ -13,7 +13,7 @@ use crate::GroupName;
 use crate::keys::instance::VOLATILE_VM_CPU;
 
 /// Number of missing features that a message names.
-const NAMED: usize = 5;
+const MAX_LISTED_FEATURES: usize = 5;
 
 /// The CPU of a VM, or the best one that a member can give to a VM.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
@@ -21,7 +21,7 @@ pub struct CpuModel {
     pub vendor: String,
     /// Width of physical addresses; 0 if unknown.
     pub address_bits: u32,
-    /// As QEMU names them.
+    /// Feature flags, by their QEMU names.
     pub features: BTreeSet<String>,
 }
 
@@ -44,7 +44,8 @@ impl CpuModel {
             let has = host.address_bits;
             return Some(format!("its processor has a physical address width of {has} bits, not of {needed}"));
         }
-        let missing: Vec<&str> = self.features.difference(&host.features).take(NAMED).map(String::as_str).collect();
+        let missing: Vec<&str> =
+            self.features.difference(&host.features).take(MAX_LISTED_FEATURES).map(String::as_str).collect();
         (!missing.is_empty()).then(|| format!("its processor does not support {}", missing.join(", ")))
     }
 
@@ -54,7 +55,7 @@ impl CpuModel {
     }
 }
 
-/// The text that [`CpuModel::recorded`] reads.
+/// Formats the text that [`CpuModel::recorded`] parses.
 impl fmt::Display for CpuModel {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let features: Vec<&str> = self.features.iter().map(String::as_str).collect();
@@ -65,13 +66,14 @@ impl fmt::Display for CpuModel {
 /// The limits on the CPU with which a VM boots. The default has none.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Baseline {
-    /// The cluster group that they come from.
+    /// The cluster group that defines the limits.
     pub group: Option<GroupName>,
     /// The group's QEMU CPU model.
     pub model: Option<String>,
     /// The features that the group turns on or off.
     pub flags: BTreeMap<String, bool>,
-    /// What all members have to which the VM may move. `None` if the group names a model, or the VM cannot move.
+    /// The CPU that all members to which the VM may move can provide. `None` if the group names a model, or the VM
+    /// cannot move.
     pub common: Option<CpuModel>,
 }
 

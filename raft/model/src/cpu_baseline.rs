@@ -39,7 +39,8 @@ impl ClusterState {
         }
     }
 
-    /// Offline and evacuated members count: they will return, and the VM may run for longer than that takes.
+    /// Returns the CPU that all members to which the VM may move can provide. Offline and evacuated members count,
+    /// because they may return while the VM is still running.
     fn common_cpu(&self, instance: &Instance, owner: &Member, group: Option<&Group>) -> Option<CpuModel> {
         let own = owner.announced.cpu.as_ref()?;
         let allowed = self.projects.get(&instance.project).and_then(restriction::groups);

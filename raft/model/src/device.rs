@@ -23,7 +23,7 @@ use std::collections::BTreeMap;
 use std::str::FromStr;
 
 pub use disk::{Drive, Mount, Root};
-pub use disk_io::{DiskBus, DiskCache, DiskIo, SATA_PORTS, USB_PORTS, not_raw};
+pub use disk_io::{DiskBus, DiskCache, DiskIo, SATA_PORTS, USB_PORTS, non_raw_image_error};
 pub use disk_limits::DiskLimits;
 pub use mount::MountOptions;
 pub use nic::{Filter, Gateway, Ipvlan, Logical, Nic, NicBus, Parent, Rates, Routed, Vlans};
@@ -49,7 +49,7 @@ pub enum Device {
     Nic(Box<Nic>),
     Unix(DeviceFile),
     Proxy(Proxy),
-    /// One that an engine emulates.
+    /// An emulated TPM.
     Tpm,
     Passthrough(Passthrough),
     /// Masks a device of the same name from a profile.
@@ -96,18 +96,16 @@ impl Device {
             Device::Unix(_) => Some(&unix::FILE),
             Device::Proxy(proxy) => proxy.need(),
             Device::Tpm => Some(&tpm::EMULATED),
-            Device::Passthrough(_) => Some(&passthrough::PLUGGED),
+            Device::Passthrough(_) => Some(&passthrough::NEEDS_EMULATED_BUS),
             Device::Nic(nic) => nic.need(),
             Device::Root(_) | Device::Mount(_) | Device::Volume(_) | Device::None => None,
         }
     }
 
-    /// Checks that `engine` can provide the device to a guest. The table of abilities grows with releases, so apply
-    /// must not call this: members of different versions would disagree. The API calls it before it proposes a command,
-    /// and the agent before it starts a guest.
+    /// Checks that `engine` can provide the device to a guest. An error names the key that requires a missing ability.
     ///
-    /// # Errors
-    /// Names the key that requires a missing ability.
+    /// The table of abilities grows with releases, so apply must not call this: members of different versions would
+    /// disagree. The API calls it before it proposes a command, and the agent before it starts a guest.
     pub fn check_engine(&self, engine: Engine) -> Result<(), InvalidKey> {
         match self.need().filter(|need| !engine.abilities().contains(&need.ability)) {
             Some(need) => Err(bad(need.key, need.refusal)),
@@ -216,8 +214,8 @@ impl Type {
         known.ok_or_else(|| bad("type", format!("device type {name:?} is not supported")))
     }
 
-    /// Returns the table entry for a key. Unlike in the configuration of objects, a family also covers its bare prefix:
-    /// the first releases accepted that.
+    /// Returns the table entry for a key. Unlike in the configuration of objects, a wildcard entry such as `user.*`
+    /// also matches its bare prefix, because the first releases accepted that.
     fn entry(&self, key: &str) -> Option<&'static Entry> {
         let covers = |entry: &&Entry| match entry.name.strip_suffix('*') {
             Some(prefix) => key.starts_with(prefix),
@@ -227,10 +225,7 @@ impl Type {
     }
 }
 
-/// Parses one device of any feature level.
-///
-/// # Errors
-/// Names the key that is unknown, missing or wrong.
+/// Parses one device of any feature level. An error names the key that is unknown, missing or invalid.
 pub fn parse(properties: &Properties) -> Result<Device, InvalidKey> {
     let kind = Type::of(properties)?;
     if let Some(table) = kind.keys
@@ -242,12 +237,9 @@ pub fn parse(properties: &Properties) -> Result<Device, InvalidKey> {
     (kind.parse)(properties)
 }
 
-/// Parses one device that a user has just written, in place of the `present` one if there is any, and checks that all
-/// members know it at this feature level. Values that stay the same may be wrong: an earlier release may have accepted
-/// more.
-///
-/// # Errors
-/// Names the key that is unknown, missing or wrong, or that some members do not know.
+/// Parses a device that a user has just written, and checks that all members know it at this feature level. `present`
+/// is the device that it replaces, if any. Unchanged values are not validated, because an earlier release may have
+/// accepted more.
 pub fn validate(properties: &Properties, present: Option<&Properties>, level: u32) -> Result<Device, InvalidKey> {
     let device = parse(properties)?;
     let kind = Type::of(properties)?;
@@ -277,7 +269,7 @@ pub fn validate(properties: &Properties, present: Option<&Properties>, level: u3
     }
 }
 
-/// Returns what earlier releases accepted, although it has no effect or breaks an instance.
+/// Returns the settings that earlier releases accepted, although they have no effect or break an instance.
 fn mistakes(device: &Device, properties: &Properties) -> Vec<InvalidKey> {
     disk::mistakes(device, properties).into_iter().chain(nic::mistake(device)).collect()
 }

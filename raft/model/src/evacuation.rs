@@ -52,15 +52,15 @@ pub struct Order {
 /// Progress of an instance's evacuation.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Stage {
-    /// To be stopped on this member, and then to leave it if `moves` is set.
+    /// The guest is to be stopped on member `from`, and then moved away if `moves` is set.
     #[serde(rename = "Out")]
     Leaving { from: NodeId, moves: bool },
-    /// To be moved back to the member where it belongs.
+    /// The instance is to be moved back to its original member.
     #[serde(rename = "Back")]
     Returning,
     /// At its destination, and starting.
     Arrived,
-    /// Nothing to do until an order restores the member where the instance belongs.
+    /// Nothing to do until an order restores the instance's original member.
     #[serde(rename = "Rest")]
     Idle,
 }
@@ -68,7 +68,7 @@ pub enum Stage {
 /// Evacuation of one instance, from the order that moves or stops it until the instance is back.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Evacuation {
-    /// Member where the instance belongs.
+    /// The member from which the instance was evacuated, and to which it returns.
     pub origin: NodeId,
     /// Placement target that the user had chosen before the evacuation.
     pub target: Target,

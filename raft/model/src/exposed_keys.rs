@@ -1,7 +1,7 @@
-//! Private keys that release 0.1.0 has stored as part of a certificate, and so has shown to those who could read it.
+//! Private keys that release 0.1.0 stored as part of a certificate, and so exposed to everyone who could read it.
 //!
-//! They are removed when the cluster reaches level 11, from which no member stores one. A warning lasts until the key is
-//! replaced.
+//! The keys are removed when the cluster reaches level 11; from then on, no member stores one. A warning stays open
+//! until the key is replaced.
 
 use std::collections::BTreeMap;
 
@@ -13,13 +13,13 @@ use crate::{ClusterState, pem};
 /// Keys of the cluster's configuration whose values are certificates.
 pub const CERTIFICATE_KEYS: [&str; 2] = [NETWORK_OVN_CA_CERT.name(), NETWORK_OVN_CLIENT_CERT.name()];
 
-/// Returns a text that changes when the key of the certificate is replaced.
-fn in_use(state: &ClusterState, certificate: ShownCertificate) -> String {
+/// Returns a string that identifies the certificate's current key, so that its replacement can be detected.
+fn key_identifier(state: &ClusterState, certificate: ShownCertificate) -> String {
     let setting = |key: &str| state.config.get(key).map_or("", String::as_str);
     match certificate {
         ShownCertificate::Api => pem::private_key(&state.secrets.api_key),
         ShownCertificate::OvnClient => pem::private_key(setting(NETWORK_OVN_CLIENT_KEY.name())),
-        // The cluster does not have this key.
+        // The cluster does not store the CA's key, so the certificate identifies it.
         ShownCertificate::OvnAuthority => pem::certificates(setting(NETWORK_OVN_CA_CERT.name())),
     }
 }
@@ -41,11 +41,11 @@ pub(crate) fn remove(state: &mut ClusterState) {
     ];
     for (certificate, had_key) in stripped {
         if had_key {
-            let key = in_use(state, certificate);
+            let key = key_identifier(state, certificate);
             state.secrets.exposed.insert(certificate, key);
         }
     }
-    // Only the certificates in it were ever served.
+    // Only the certificates in this PEM text were ever served, so its key was not exposed.
     if let Some(web) = &mut state.secrets.web {
         strip(&mut web.certificate);
     }
@@ -54,7 +54,7 @@ pub(crate) fn remove(state: &mut ClusterState) {
 /// Adds a warning for the exposed keys that are still in use.
 pub(crate) fn warn(state: &ClusterState, found: &mut BTreeMap<Cause, String>) {
     for (certificate, key) in &state.secrets.exposed {
-        if key.is_empty() || *key != in_use(state, *certificate) {
+        if key.is_empty() || *key != key_identifier(state, *certificate) {
             continue;
         }
         let (entity, advice) = match certificate {

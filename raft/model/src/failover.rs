@@ -1,4 +1,4 @@
-//! Failover: another member takes over the instances of one that is lost, with their standby copies or their shared
+//! Failover: another member takes over the instances of a lost member, from their standby copies or their shared
 //! volumes.
 //!
 //! ```text
@@ -9,8 +9,9 @@
 //!                                                    <--Complete-- is the owner, and starts the guest
 //!  back: sets its volume aside
 //! ```
-//! Leases are granted and counted outside of the log: see `basalt_migration::lease::rules`. An operator who knows that a member is off
-//! can [fence](crate::command::FailoverCommand::Fence) it: then others also take over what nobody guards there.
+//! Leases are granted and tracked outside the log: see `basalt_migration::lease::rules`. An operator who knows that a
+//! member is off can [fence](crate::command::FailoverCommand::Fence) it. Then other members also take over the
+//! instances that no lease guards.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -24,7 +25,7 @@ use crate::volume::Content;
 use crate::warning::{Cause, Kind, Status};
 use crate::{ClusterState, Epoch, InstanceId, NodeId, Timestamp, VolumeId, keys};
 
-/// A standby copy is too old for an automatic failover after so many intervals, and this time.
+/// A standby copy is too old for an automatic failover after this many replication intervals plus `COPY_GRACE`.
 const COPY_INTERVALS: u32 = 3;
 const COPY_GRACE: Duration = Duration::from_secs(60);
 
@@ -35,7 +36,7 @@ pub const NEEDS_THIRD_MEMBER: &str = "it needs a third member that can vote: add
 /// decisions still in transit are refused.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default, Serialize, Deserialize)]
 pub struct Round {
-    /// Of the Raft group.
+    /// The Raft term of the leader.
     pub term: u64,
     pub number: u64,
 }
@@ -48,7 +49,8 @@ pub struct Failover {
     pub round: Round,
     /// Longest lease that any leader may have granted before this round or grants now, in milliseconds.
     pub lease_ms: u64,
-    /// Members that are off, according to an operator, and since when. One that comes back is not among them any more.
+    /// The members that an operator has declared powered off, with the time. A member is removed when it is online
+    /// again.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub fenced: BTreeMap<NodeId, Timestamp>,
 }
@@ -65,7 +67,7 @@ impl Instance {
         self.placement.owner().is_some_and(|(_, epoch)| self.pending.guarded == Some(epoch))
     }
 
-    /// Whether its user wants the guest to run now. An evacuation may have stopped it, but only for its way to another member.
+    /// Whether the user wants the guest to be running, even if an evacuation has stopped it in order to move it.
     pub fn is_to_run(&self) -> bool {
         let evacuation = self.pending.evacuation.as_ref();
         match self.run.intent {
@@ -75,19 +77,20 @@ impl Instance {
         }
     }
 
-    /// Whether the guest starts at once when another member takes over. So does one that was paused, as what it had in memory
-    /// is lost, and one that an evacuation had stopped.
+    /// Whether the guest starts as soon as another member takes over. That includes a paused guest, whose memory is
+    /// lost, and one that an evacuation had stopped.
     pub fn starts_after_loss(&self) -> bool {
         let was_running = self.pending.evacuation.as_ref().is_some_and(|evacuation| evacuation.starts);
-        matches!(self.run.intent, Intent::Running | Intent::Frozen) || self.held() && was_running
+        matches!(self.run.intent, Intent::Running | Intent::Frozen) || self.is_down_for_evacuation() && was_running
     }
 }
 
 impl ClusterState {
-    /// Says why no other member would take over an instance by itself if its member were lost now. Only without an
-    /// obstacle is its guest stopped for a lease. Does not ask whether the instance [wants](Self::wants_failover) that.
+    /// Returns why no other member would take over the instance automatically if its member were lost now. A guest is
+    /// stopped at the end of a lease only if there is no such obstacle. Does not check whether the instance
+    /// [wants](Self::wants_failover) failover.
     pub fn automatic_failover_obstacle(&self, instance: &Instance) -> Option<String> {
-        if let Some(why) = self.stays_with_member(instance) {
+        if let Some(why) = self.takeover_blocker(instance) {
             return Some(why);
         }
         if !has_three_voters(self) {
@@ -124,15 +127,15 @@ impl ClusterState {
         self.copy_interval(instance) * COPY_INTERVALS + COPY_GRACE
     }
 
-    /// Says why no other member could take over an instance, whatever happens to its own one.
-    pub fn stays_with_member(&self, instance: &Instance) -> Option<String> {
+    /// Returns why no other member could take over the instance, even after a fence.
+    pub fn takeover_blocker(&self, instance: &Instance) -> Option<String> {
         if self.standbys_of(instance.id).next().is_none() && !self.is_shared_volume(instance.id) {
             return Some("no other member is to have a copy: see replication.targets".to_owned());
         }
         self.failover_obstacle(instance).or_else(|| self.keeper_obstacle(instance))
     }
 
-    /// Says what in the configuration of its group keeps an instance from failing over.
+    /// Returns what prevents a failover in the configuration of the instance's group.
     fn failover_obstacle(&self, instance: &Instance) -> Option<String> {
         if self.feature_level < LEVEL_10 {
             let (device, disk) = self.volume_disks(&instance.project, &instance.spec).into_iter().next()?;
@@ -159,11 +162,11 @@ impl ClusterState {
         self.cannot_copy(&group).or_else(|| others.find_map(lacks))
     }
 
-    /// Says why none of the members with a copy of an instance could take its group.
+    /// Returns why none of the members with a standby copy of the instance could take over its group.
     fn keeper_obstacle(&self, instance: &Instance) -> Option<String> {
         let group = self.group_of(instance);
         let obstacle = |node: NodeId| {
-            if group.instances.iter().all(|other| self.is_keeper(node, other.id)) {
+            if group.instances.iter().all(|other| self.is_assigned_standby(node, other.id)) {
                 group.volumes.iter().find_map(|volume| self.name_conflict(node, volume))
             } else {
                 Some("no member keeps copies of all instances that share its storage volumes".to_owned())
@@ -172,7 +175,7 @@ impl ClusterState {
         self.standbys_of(instance.id).map(obstacle).collect::<Option<Vec<_>>>()?.pop()
     }
 
-    /// Returns what the standby copies of an instance do not protect, if its configuration asks for any.
+    /// Returns warnings about the gaps in an instance's protection, if its configuration asks for standby copies.
     pub fn standby_warnings(&self, instance: &Instance) -> Vec<String> {
         if !self.wants_copies(instance) {
             return Vec::new();
@@ -185,7 +188,7 @@ impl ClusterState {
         }
         let group = self.group_of(instance);
         let changes = |id: &VolumeId| self.volumes.get(id).is_none_or(|volume| volume.content != Content::Iso);
-        let is_mixed = group.needs_one_moment() && self.feature_level < LEVEL_11;
+        let is_mixed = group.needs_atomic_copy() && self.feature_level < LEVEL_11;
         let pool = if is_mixed { group.ids().filter(changes).find_map(|id| self.dir_pool_of(id)) } else { None };
         let mixed = pool.map(|pool| {
             format!("standby copies of files in dir pool {pool} are not from one moment until all members are upgraded")
@@ -221,12 +224,12 @@ impl ClusterState {
         self.members.get(&owner)?.planned.get(&instance.id).copied()
     }
 
-    /// Whether an operator has said that the member of the instance is off.
-    pub fn is_off(&self, instance: &Instance) -> bool {
+    /// Whether the instance's owner is fenced.
+    pub fn is_owner_fenced(&self, instance: &Instance) -> bool {
         instance.placement.owner().is_some_and(|(owner, _)| self.is_fenced(owner))
     }
 
-    /// Whether an operator has said that the member is off.
+    /// Whether an operator has declared the member powered off.
     pub fn is_fenced(&self, node: NodeId) -> bool {
         self.failover.fenced.contains_key(&node)
     }

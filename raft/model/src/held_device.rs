@@ -1,31 +1,28 @@
 //! Disks and interfaces that a microVM holds until it stops.
 //!
-//! Its member refuses to take them away. Until such a change was undone, a volume would count as unused, and could be
-//! deleted or restored under the guest. Apply checks this from feature level 10.
+//! The member refuses to detach these devices from a running microVM. If the state accepted their removal, a volume
+//! would count as unused, and could be deleted or restored under the guest. Apply checks this from feature level 10.
 
 use crate::device::{self, Device};
 use crate::instance::{Config, Devices, Instance, Kind, Spec};
 use crate::rejected::invalid;
 use crate::{ClusterState, Rejected, microvm};
 
-/// Checks an instance whose profiles differ `after` a change. Nobody undoes that of a profile.
-///
-/// # Errors
-/// Names a device that it would lose.
+/// Refuses a profile change that would remove such a device from an instance. The member cannot revert a profile.
 pub fn check_user(before: &ClusterState, after: &ClusterState, user: &Instance) -> Result<(), Rejected> {
-    check(held(before, user), || after.expanded_devices(&user.project, &user.spec))
+    check(held_devices(before, user), || after.expanded_devices(&user.project, &user.spec))
 }
 
-/// Checks that an instance keeps its storage volumes with `spec`. Other devices are left to its member, which knows
-/// whether the guest has got them yet.
+/// Checks that an instance keeps its storage volumes with `spec`. Other devices are checked by its member, which knows
+/// whether they are attached yet.
 pub(crate) fn check_volumes(state: &ClusterState, instance: &Instance, spec: &Spec) -> Result<(), Rejected> {
-    let mut volumes = held(state, instance);
+    let mut volumes = held_devices(state, instance);
     volumes.retain(|_, properties| matches!(device::parse(properties), Ok(Device::Volume(_))));
     check(volumes, || state.expanded_devices(&instance.project, spec))
 }
 
 /// Returns the devices of a microVM that may run; none for any other instance.
-fn held(state: &ClusterState, instance: &Instance) -> Devices {
+fn held_devices(state: &ClusterState, instance: &Instance) -> Devices {
     let Instance { project, spec, .. } = instance;
     let holds = spec.kind == Kind::VirtualMachine
         && instance.may_run()
@@ -46,7 +43,7 @@ fn check(held: Devices, wanted: impl FnOnce() -> Devices) -> Result<(), Rejected
     }
 }
 
-/// Whether a guest gives up what the `present` device stands for, if it has the `wanted` one in its place.
+/// Whether replacing the `present` device with `wanted` would detach a disk or an interface from the guest.
 fn is_lost(present: &Config, wanted: Option<&Config>) -> bool {
     let Ok(present) = device::parse(present) else { return false };
     match (present, wanted.and_then(|properties| device::parse(properties).ok())) {

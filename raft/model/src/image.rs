@@ -146,7 +146,7 @@ impl Image {
 
     /// Returns when the image was last used: when an instance was last created from it, or else when it was uploaded.
     /// An image that replaces an older version inherits its time, because an update does not count as use.
-    pub fn wanted_at(&self) -> Timestamp {
+    pub fn last_use(&self) -> Timestamp {
         if self.last_used_at == Timestamp::NEVER { self.uploaded_at } else { self.last_used_at }
     }
 }
@@ -193,8 +193,8 @@ pub enum Compression {
 impl std::str::FromStr for Compression {
     type Err = &'static str;
 
-    /// Parses what clients send: the name of a program, perhaps with options, such as `gzip --rsyncable`. They tune size
-    /// and speed for that program, which is not used here, so they have no effect. The error lists the names.
+    /// Parses the name of a program with optional options, such as `gzip --rsyncable`. The options are ignored, because
+    /// the program itself is not run. The error lists the valid names.
     fn from_str(text: &str) -> Result<Self, Self::Err> {
         let mut words = text.split_whitespace();
         let compression = match words.next() {

@@ -35,7 +35,7 @@ impl<N> InProject<N> {
     }
 
     /// Creates the key of another name in the same project.
-    pub fn beside<M>(&self, name: M) -> InProject<M> {
+    pub fn in_same_project<M>(&self, name: M) -> InProject<M> {
         InProject { project: self.project.clone(), name }
     }
 }

@@ -56,7 +56,7 @@ pub type Devices = BTreeMap<String, BTreeMap<String, String>>;
 pub const VM_MEMORY: u64 = 1 << 30;
 /// File with the hardware that a virtual machine keeps, in the engine's directory on its volume.
 pub const VM_HARDWARE: &str = "hardware.json";
-/// Directory with what the TPM of a virtual machine remembers, beside that file.
+/// Directory with the TPM state of a virtual machine, next to [`VM_HARDWARE`].
 pub const VM_TPM: &str = "tpm";
 
 /// Whether a directory of a virtual machine has the state of its TPM. LXD and Incus append the device name.
@@ -102,7 +102,7 @@ pub struct CopyOf {
     pub source: InstanceId,
     /// Snapshot to copy; `None` copies the source as it is when the copy is made.
     pub point: Option<SnapshotId>,
-    /// Snapshots to copy along, oldest first: the id in the source, and the id in the copy.
+    /// Snapshots to include, oldest first: the id in the source, and the id in the copy.
     pub snapshots: Vec<(SnapshotId, SnapshotId)>,
 }
 
@@ -137,7 +137,7 @@ impl Spec {
     }
 
     /// Whether both differ at most in their descriptions and `user.*` keys.
-    pub fn is_same_but_for_notes(&self, other: &Spec) -> bool {
+    pub fn is_same_except_user_metadata(&self, other: &Spec) -> bool {
         let Spec { kind, architecture, origin, ephemeral, description: _, config: _, devices: _, profiles: _ } = self;
         (kind, architecture, origin, ephemeral) == (&other.kind, &other.architecture, &other.origin, &other.ephemeral)
             && self.is_same_for_guest(other)
@@ -182,7 +182,7 @@ pub struct Run {
     pub start: u64,
     /// How to execute the current stop or restart.
     pub stop: StopMode,
-    /// Level 9.
+    /// Level 9: whether to save or discard the memory of a virtual machine.
     #[serde(default, skip_serializing_if = "Memory::is_usual")]
     pub memory: Memory,
 }
@@ -241,10 +241,10 @@ pub struct Move {
 }
 
 impl Move {
-    /// The reason of an abort after which the same move may succeed. Members of earlier releases send this text, too.
+    /// The abort reason that means that the move may be retried. Members of earlier releases send this text, too.
     pub const TARGET_RESTARTED: &str = "this member was restarted, and would have to copy everything again";
 
-    /// What happens to the guest, if it was running when the move began.
+    /// Returns the stage of a live migration or a failover; `None` for the move of a stopped instance.
     pub fn stage(&self) -> Option<LiveStage> {
         self.live.map(|live| live.stage)
     }
@@ -261,7 +261,7 @@ impl Placement {
         match self {
             Placement::Unplaced { .. } => None,
             Placement::On { node, epoch } => Some((*node, *epoch)),
-            Placement::Moving(on_its_way) => Some((on_its_way.from, on_its_way.epoch)),
+            Placement::Moving(current_move) => Some((current_move.from, current_move.epoch)),
         }
     }
 
@@ -270,12 +270,12 @@ impl Placement {
         self.owner().is_some_and(|(owner, _)| owner == node) || self.moving_to(node).is_some()
     }
 
-    /// Whether the owner supervises the guest. A move ends that, unless the guest is still running there.
-    pub fn is_tended(&self) -> bool {
+    /// Whether the owner supervises the guest. During a move, it does so only in the precopy of a live migration.
+    pub fn is_supervised(&self) -> bool {
         match self {
             Placement::Unplaced { .. } => false,
             Placement::On { .. } => true,
-            Placement::Moving(on_its_way) => on_its_way.stage() == Some(LiveStage::Copying),
+            Placement::Moving(current_move) => current_move.stage() == Some(LiveStage::Copying),
         }
     }
 
@@ -287,7 +287,7 @@ impl Placement {
     /// Returns the move in progress.
     pub fn moving(&self) -> Option<&Move> {
         match self {
-            Placement::Moving(on_its_way) => Some(on_its_way),
+            Placement::Moving(current_move) => Some(current_move),
             Placement::Unplaced { .. } | Placement::On { .. } => None,
         }
     }
@@ -320,10 +320,10 @@ pub struct PendingWork {
     /// Epoch under which the root file system is rebuilt, replacing the one of an earlier epoch.
     #[serde(rename = "remake", skip_serializing_if = "Option::is_none")]
     pub rebuild: Option<Epoch>,
-    /// What the rebuild in progress will replace.
+    /// The root file system that the rebuild in progress will replace.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub former_root: Option<Box<FormerRoot>>,
-    /// Epoch of the volume, if it is earlier than the owner's: a rebuild has failed.
+    /// Epoch of the root volume, if a failed rebuild has left it earlier than the owner's epoch.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub kept_root: Option<Epoch>,
     /// Why the last move failed.
@@ -353,7 +353,7 @@ pub struct PendingWork {
     /// Level 10: why the leader chose the destination of the move in progress.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub chosen: Option<String>,
-    /// Level 11: what the running guest counts for in quotas and on its member, after its limits were lowered.
+    /// Level 11: the resources that the running guest still occupies after its limits were lowered.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub retained: Option<Retained>,
 }
@@ -385,7 +385,7 @@ pub struct Instance {
 
 impl Instance {
     /// Whether the guest is down, or about to be, because of an evacuation and not because its user stopped it.
-    pub fn held(&self) -> bool {
+    pub fn is_down_for_evacuation(&self) -> bool {
         let owner = self.placement.owner().map(|(node, _)| node);
         self.pending
             .evacuation
@@ -400,7 +400,7 @@ impl Instance {
     }
 
     /// Whether the root file system exists, according to the owner.
-    pub fn made(&self) -> bool {
+    pub fn has_root_volume(&self) -> bool {
         self.current_report().is_some_and(|report| report.made)
     }
 
@@ -425,12 +425,12 @@ impl Instance {
         self.report.as_ref().filter(|r| r.epoch == epoch)
     }
 
-    /// Returns the highest epoch that the instance has had, or that a move or a rebuild was to give it.
+    /// Returns the highest epoch that the instance has had, or that was reserved for a move or a rebuild.
     pub(crate) fn latest_epoch(&self) -> Epoch {
         self.placement.owner().map_or(self.pending.highest_epoch, |(_, epoch)| epoch.max(self.pending.highest_epoch))
     }
 
-    /// Whether the owner has settled the user's latest request.
+    /// Whether the owner has settled the user's latest request: it has executed it, or reported that it failed.
     pub fn settled(&self) -> bool {
         self.current_report().is_some_and(|r| r.request >= self.run.request)
     }

@@ -39,7 +39,7 @@ pub struct Announcement {
     /// Level 9: whether virtual machines are emulated here, which is about ten times slower.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub emulates: bool,
-    /// Level 9: what virtual machines can have here. `None` if the member does not say: then it may have anything.
+    /// Level 9: the VM capabilities of the member. `None` if it does not announce them; then all are assumed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub offer: Option<Offer>,
     /// Level 10: the best CPU that a virtual machine can have here. `None` without KVM.
@@ -50,9 +50,9 @@ pub struct Announcement {
 /// A member's VM capabilities, which other members may not have.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct Offer {
-    /// Whether they can use KVM themselves.
+    /// Whether VMs can use nested virtualization.
     pub nested: bool,
-    /// Bytes that are set aside in huge pages of the default size, used or not.
+    /// Bytes that are reserved as huge pages of the default size, whether in use or not.
     pub huge_pages: u64,
 }
 
@@ -95,13 +95,13 @@ impl Role {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Health {
     Online,
-    /// No heartbeat for `cluster.offline_threshold`, and `since` the last one.
+    /// No heartbeat for `cluster.offline_threshold`. `since` is the time of the last one.
     Offline {
         since: Timestamp,
     },
 }
 
-/// The member that a plan names for each instance. Another one is chosen only if that cannot take it any more.
+/// The destination of each instance in a confirmed plan. Another member is chosen only if it cannot take the instance.
 pub type PlannedMembers = BTreeMap<InstanceId, NodeId>;
 
 /// One member.
@@ -141,7 +141,7 @@ pub struct Member {
 }
 
 impl Member {
-    /// Returns where clients and other members reach this one. It may have more addresses.
+    /// Returns the announced API and cluster addresses. The host may have more addresses.
     pub fn addresses(&self) -> impl Iterator<Item = SocketAddr> {
         let announced = [&self.announced.api_address, &self.announced.cluster_address];
         announced.into_iter().filter_map(|address| address.parse().ok())
@@ -154,15 +154,15 @@ impl Member {
     }
 }
 
-/// Whether a warning is about a member that the leader cannot call. Members below feature level 9 know no kind of its
-/// own for that; a member's own warnings of this kind name it as their node.
+/// Whether a warning is about a member that the leader cannot call. Members below feature level 9 know no separate kind
+/// for that, so it is a `HostLacks` warning without a node. Those that a member raises itself have a node.
 pub fn is_unreachable(cause: &Cause) -> bool {
     cause.kind == Kind::HostLacks && cause.node.is_none()
 }
 
 /// The group that members join by default, as in a stock cluster. Until its first change, it is not stored and contains
 /// every member.
-pub const EVERYBODY: &str = "default";
+pub const DEFAULT_GROUP: &str = "default";
 
 /// A named set of members, for `target=@group`. [`Member::groups`] records which members belong to it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

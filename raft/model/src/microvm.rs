@@ -1,5 +1,5 @@
-//! What a microVM cannot have. That changes with releases, so apply must not ask: the API does before it proposes a command,
-//! and the agent before it starts a guest.
+//! The features that a microVM does not support. They change with releases, so apply must not check them. The API does
+//! before it proposes a command, and the agent before it starts a guest.
 
 use crate::device::{self, Device, DiskBus, DiskIo, NicBus};
 use crate::instance::{Config, Devices, Engine, Kind, Spec};
@@ -14,11 +14,11 @@ use crate::limit::Cpu;
 /// The remedy for any feature that a microVM does not support.
 pub const REMEDY: &str = "use vm.engine=qemu";
 
-/// How many of each a microVM can have.
+/// Maximum numbers of processors, disks and interfaces of a microVM.
 pub const MAX_PROCESSORS: usize = 128;
 pub const MAX_DISKS: usize = 26;
 pub const MAX_INTERFACES: usize = 16;
-/// Bytes in the command line of its kernel.
+/// Maximum length of the kernel command line, in bytes.
 pub const MAX_COMMAND_LINE: usize = 2047;
 
 /// A field, and what is wrong with it.
@@ -34,20 +34,20 @@ pub fn is_windows(config: &Config) -> bool {
     IMAGE.of(config).any(|(name, value)| name == "os" && value.to_lowercase().contains("windows"))
 }
 
-/// Returns the keys and devices of an instance that do not go with `vm.engine`. Both are expanded.
+/// Returns the keys and devices of an instance that conflict with its `vm.engine`. `config` and `devices` are expanded.
 pub fn faults(spec: &Spec, config: &Config, devices: &Devices) -> Vec<Fault> {
     if spec.kind != Kind::VirtualMachine {
         return Vec::new();
     }
     let in_config = |(key, why): Fault| (format!("config.{key}"), why);
     if !is_chosen(config) {
-        // Those of a profile are for its microVMs.
+        // Only the instance's own keys are refused: a profile may set them for the microVMs that use it.
         let set = [VM_KERNEL, VM_INITRD, VM_CMDLINE].into_iter().filter(|key| key.of(&spec.config).is_some());
         let why = format!("is only for microVMs: unset it, or set {VM_ENGINE}=micro");
         return set.map(|key| in_config((key.to_string(), why.clone()))).collect();
     }
     let lacks = |(field, what): (String, &str)| (field, format!("a microVM has no {what}: {REMEDY}"));
-    let keys = unsupported_keys(config).into_iter().map(lacks).chain(of_files(config)).map(in_config);
+    let keys = unsupported_keys(config).into_iter().map(lacks).chain(boot_file_faults(config)).map(in_config);
     let missing = devices.iter().filter_map(|(name, properties)| {
         let (key, what) = unsupported_device(properties, spec.devices.contains_key(name))?;
         Some(lacks((format!("devices.{name}.{key}"), what)))
@@ -83,7 +83,7 @@ fn beyond_limits(config: &Config, devices: &Devices) -> Vec<Fault> {
 
 /// Returns the keys that request a feature that microVMs do not support, each with that feature.
 fn unsupported_keys(config: &Config) -> Vec<(String, &'static str)> {
-    // It is on by default, and an image then boots without it.
+    // Only an explicit setting counts. The key is true by default, and a microVM then boots without secure boot.
     let wants_secure_boot = SECURITY_SECUREBOOT.text(config).is_some() && SECURITY_SECUREBOOT.of(config);
     let all = [
         (IMAGE.with("os"), is_windows(config), "firmware, which Windows needs"),
@@ -100,7 +100,7 @@ fn unsupported_keys(config: &Config) -> Vec<(String, &'static str)> {
     asked.chain(SMBIOS11.of(config).map(|(name, _)| (SMBIOS11.with(name), "SMBIOS"))).collect()
 }
 
-fn of_files(config: &Config) -> Vec<Fault> {
+fn boot_file_faults(config: &Config) -> Vec<Fault> {
     let mut faults = Vec::new();
     for key in [VM_KERNEL, VM_INITRD] {
         if key.of(config).is_some_and(|path| !path.starts_with('/')) {
@@ -123,7 +123,7 @@ fn unsupported_device(properties: &Config, is_own: bool) -> Option<(&'static str
     match device::parse(properties).ok()? {
         Device::Tpm => Some((TYPE.name(), "TPM")),
         Device::Passthrough(_) => Some((TYPE.name(), "PCI or USB devices of its member")),
-        // Those of profiles are for containers.
+        // Mounts from profiles are meant for containers, and are not refused.
         Device::Mount(_) => is_own.then_some(directory),
         Device::Volume(volume) => volume.path.is_some().then_some(directory),
         Device::Root(_) | Device::Drive(_) | Device::Nic(_) | Device::Unix(_) | Device::Proxy(_) | Device::None => None,

@@ -168,17 +168,17 @@ impl Network {
 
     /// Returns the network's key.
     pub fn id(&self) -> NetworkKey {
-        self.beside(self.name.clone())
+        self.in_same_project(self.name.clone())
     }
 
     /// Whether `id` is the network's key.
-    pub fn goes_by(&self, id: &NetworkKey) -> bool {
+    pub fn has_id(&self, id: &NetworkKey) -> bool {
         self.name == id.name && self.project == id.project
     }
 
     /// Qualifies a name with the network's project, for example the name of an access control list or of another
     /// network.
-    pub fn beside<N>(&self, name: N) -> InProject<N> {
+    pub fn in_same_project<N>(&self, name: N) -> InProject<N> {
         InProject { project: self.project.clone(), name }
     }
 
@@ -190,17 +190,19 @@ impl Network {
     /// Describes this network in a message about `other`. Users of one project must not learn the names of networks in
     /// another, except those of the default project.
     pub(crate) fn shown_to(&self, other: &Network) -> String {
-        match () {
-            () if self.project == other.project => format!("network {}", self.name),
-            () if other.project.is_default() => format!("network {} of project {}", self.name, self.project),
-            () => "a network of another project".into(),
+        if self.project == other.project {
+            format!("network {}", self.name)
+        } else if other.project.is_default() {
+            format!("network {} of project {}", self.name, self.project)
+        } else {
+            "a network of another project".into()
         }
     }
 
     /// Returns the access control lists of all its interfaces, and the defaults for traffic that no rule matches.
     pub fn acls(&self) -> (Vec<AclKey>, acl::Defaults) {
         let (names, defaults) = acl::assigned(&self.config).unwrap_or_default();
-        (names.into_iter().map(|name| self.beside(name)).collect(), defaults)
+        (names.into_iter().map(|name| self.in_same_project(name)).collect(), defaults)
     }
 
     /// Returns the text of a key, unless it is unset or `none`. A key has the same meaning on networks of all types.

@@ -11,12 +11,11 @@ use crate::{ClusterState, Command, ProjectName, volume};
 
 impl ClusterState {
     /// Checks that a command adds no snapshots to a project that blocks them.
-    ///
-    /// # Errors
-    /// Names the restriction and the alternatives.
     pub fn check_new_snapshots(&self, command: &Command) -> Result<(), String> {
         let without = ". To leave them out, copy or export with --instance-only or --volume-only, or delete them first";
-        let gain = takes(self, command).map(|name| (name, "")).or_else(|| Some((receives(self, command)?, without)));
+        let gain = project_taking_snapshot(self, command)
+            .map(|name| (name, ""))
+            .or_else(|| Some((project_receiving_snapshots(self, command)?, without)));
         let Some((name, alternative)) = gain else { return Ok(()) };
         let key = &RESTRICTED_SNAPSHOTS;
         if self.projects.get(name).is_some_and(|project| blocks(project, key)) {
@@ -29,7 +28,7 @@ impl ClusterState {
 }
 
 /// Returns the project in which a command takes a snapshot.
-fn takes<'a>(state: &'a ClusterState, command: &Command) -> Option<&'a ProjectName> {
+fn project_taking_snapshot<'a>(state: &'a ClusterState, command: &Command) -> Option<&'a ProjectName> {
     match command {
         Command::Snapshot(
             SnapshotCommand::Create { instance, .. }
@@ -42,7 +41,7 @@ fn takes<'a>(state: &'a ClusterState, command: &Command) -> Option<&'a ProjectNa
 }
 
 /// Returns the project to which a command copies, imports or moves snapshots.
-fn receives<'a>(state: &'a ClusterState, command: &'a Command) -> Option<&'a ProjectName> {
+fn project_receiving_snapshots<'a>(state: &'a ClusterState, command: &'a Command) -> Option<&'a ProjectName> {
     use InstanceCommand::{Create, CreateOn, Import, Move, MoveRunning, Receive, Refresh};
     let (project, count) = match command {
         Command::Instance(Create(instance) | CreateOn { instance, .. }) => {

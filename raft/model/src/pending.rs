@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-use crate::change::{Change, Held};
+use crate::change::{Change, ProjectObject};
 use crate::level::LEVEL_10;
 use crate::rejected::{Outcome, exists, invalid, not_found};
 use crate::{ClusterState, NetworkKey, NetworkName, NodeId, PoolName, ProjectName};
@@ -29,7 +29,7 @@ impl Object {
     }
 }
 
-/// What has been set for a pending object.
+/// The settings collected so far for a pending object.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Parts {
     /// Driver of the pool, or type of the network.
@@ -38,7 +38,7 @@ pub struct Parts {
     pub members: BTreeMap<NodeId, BTreeMap<String, String>>,
 }
 
-/// Pending pools and networks.
+/// Commands that change pending pools and networks.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum PendingCommand {
     /// Sets the keys of one member.
@@ -80,9 +80,9 @@ impl Change for PendingCommand {
         LEVEL_10
     }
 
-    fn held(_: &ClusterState, _: &ProjectName) -> Vec<Held<Self>> {
+    fn project_objects(_: &ClusterState, _: &ProjectName) -> Vec<ProjectObject<Self>> {
         Vec::new()
     }
 
-    fn broken(_: &ClusterState, _: &mut Vec<String>) {}
+    fn check_invariants(_: &ClusterState, _: &mut Vec<String>) {}
 }

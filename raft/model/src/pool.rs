@@ -7,8 +7,7 @@ use serde::{Deserialize, Serialize};
 use crate::level::{LEVEL_9, LEVEL_10};
 use crate::{Generation, NodeId, PoolName};
 
-/// How the version of a ZFS begins that is a program of the host, not a part of its kernel. Nobody maintains it, so it is
-/// never a default.
+/// Prefix of the driver version that zfs-fuse announces. This userspace ZFS is unmaintained, so it is never a default.
 pub const ZFS_FUSE: &str = "zfs-fuse";
 
 /// Storage driver of a pool.
@@ -19,7 +18,7 @@ pub enum PoolKind {
     Dir,
     /// OpenZFS or zfs-fuse.
     Zfs,
-    /// Level 9.
+    /// Level 9: Btrfs subvolumes.
     Btrfs,
     /// Level 10: RBD images in a Ceph cluster.
     Ceph,
@@ -46,7 +45,7 @@ impl PoolKind {
         }
     }
 
-    /// Whether a volume is copied within the pool at once, as it is at one moment, and shares its data with the copy.
+    /// Whether a copy of a volume within the pool is an instant, atomic copy-on-write clone.
     pub fn copies_at_once(self) -> bool {
         match self {
             PoolKind::Dir | PoolKind::Shared => false,
@@ -62,12 +61,12 @@ impl PoolKind {
         }
     }
 
-    /// Returns where the data of a volume is that has this owner.
+    /// Returns the location of the data of a volume with this owner.
     pub(crate) fn locality(self, owner: NodeId) -> Locality {
         if self.is_shared() { Locality::Shared } else { Locality::Member(owner) }
     }
 
-    /// Whether a pool on a file of its own can grow on a member whose driver has this version.
+    /// Whether a pool that is backed by a loop file can grow on a member whose driver has this version.
     pub fn can_grow(self, version: Option<&str>) -> bool {
         match self {
             PoolKind::Dir | PoolKind::Ceph | PoolKind::Shared => false,
@@ -76,7 +75,7 @@ impl PoolKind {
         }
     }
 
-    /// Whether LXD and Incus can read its file system's own streams of instances.
+    /// Whether LXD and Incus can read the native send streams of this driver's instances.
     pub fn has_common_streams(self) -> bool {
         match self {
             PoolKind::Dir | PoolKind::Zfs | PoolKind::Ceph | PoolKind::Shared => false,

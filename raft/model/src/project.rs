@@ -13,8 +13,8 @@ pub struct Project {
     pub name: ProjectName,
     pub description: String,
     pub config: BTreeMap<String, String>,
-    /// Also identifies the project in the traffic sums of members: it survives a rename, and a later project of the same
-    /// name has another one.
+    /// Also identifies the project in the traffic counters of members: it survives a rename, and a later project of the
+    /// same name has a different time.
     pub created_at: Timestamp,
     pub generation: Generation,
     /// Level 10: set while the project is over its `limits.traffic`.
@@ -22,7 +22,7 @@ pub struct Project {
     pub over_traffic: Option<Crossing>,
 }
 
-/// The sum with which a project has reached its traffic limit.
+/// The monthly traffic total with which a project has reached its limit.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Crossing {
     /// In UTC, such as 203001 for January 2030.
@@ -32,7 +32,7 @@ pub struct Crossing {
 }
 
 impl Crossing {
-    /// Whether the sum reaches the present limit of the project.
+    /// Whether the total reaches the project's current limit.
     pub fn applies_to(&self, project: &Project) -> bool {
         LIMITS_TRAFFIC.of(&project.config).is_some_and(|limit| self.sent >= limit)
     }

@@ -8,8 +8,8 @@
 //! absolute figures: a share of a host or a set of its CPUs cannot be summed. Storage volumes must have a size if the
 //! project limits those of disks. Limits apply to declared amounts, not to actual usage.
 //!
-//! From feature level 10, images, saved memory and standby copies count as disk space, so an upgrade can leave a project over
-//! its limit. So can a recovery, or a failed operation that brings back what it was to replace. Such a project may
+//! From feature level 10, images, saved memory and standby copies count as disk space, so an upgrade can leave a
+//! project over its limit. So can a recovery, or a failed operation that restores the previous data. Such a project may
 //! make every change that does not add to the excess.
 
 mod counts;
@@ -52,10 +52,10 @@ pub enum Resource {
     Disk,
     /// Bytes of root disks, saved memory, storage volumes and their standby copies in one pool.
     DiskIn(PoolName),
-    /// Bytes.
+    /// Bytes of images.
     Images,
     Instances,
-    /// Bytes.
+    /// Bytes of memory.
     Memory,
     Networks,
     Processes,
@@ -130,7 +130,8 @@ impl Resource {
         matches!(self, Resource::Disk | Resource::DiskIn(_) | Resource::Images | Resource::Memory)
     }
 
-    /// Formats a limit and the use that exceeds it in one unit. They are rounded apart, so that they never look equal.
+    /// Formats a limit and the use that exceeds it in one unit. The limit is rounded down and the use up, so that they
+    /// never look equal.
     fn texts(&self, limit: u64, used: u64) -> [String; 2] {
         if !self.bytes() {
             return [limit, used].map(|amount| amount.to_string());
@@ -230,9 +231,9 @@ fn networks(state: &ClusterState, project: &ProjectName) -> u64 {
     state.networks.values().filter(|network| network.project == *project).count() as u64
 }
 
-/// Whether a storage volume counts towards a resource of a project. One that could not be made takes no space, and nobody has
-/// asked for what a lost member has kept, until they edit or attach it.
-fn counts(state: &ClusterState, volume: &CustomVolume, project: &ProjectName, resource: &Resource) -> bool {
+/// Whether a storage volume counts towards a resource of a project. A volume whose creation failed takes no space. A
+/// disk that a member has kept after a failover counts only once a user edits or attaches it.
+fn volume_counts(state: &ClusterState, volume: &CustomVolume, project: &ProjectName, resource: &Resource) -> bool {
     let is_limited = match resource {
         Resource::Disk => true,
         Resource::DiskIn(pool) => volume.pool == *pool,
@@ -261,12 +262,12 @@ fn volumes<'a>(
     project: &'a ProjectName,
     resource: &'a Resource,
 ) -> impl Iterator<Item = &'a CustomVolume> {
-    state.volumes.values().filter(move |volume| counts(state, volume, project, resource))
+    state.volumes.values().filter(move |volume| volume_counts(state, volume, project, resource))
 }
 
-/// Returns what a volume adds to the use of a resource; `None` if it has no size. While a volume moves, only the larger one
-/// of it and its copy counts: a project that has used up its limit can still move what it has.
-fn added(
+/// Returns the amount that a volume adds to the use of a resource; `None` if it has no size. While a volume moves, only
+/// the larger of source and copy counts, so that a project at its limit can still move volumes.
+fn volume_usage(
     state: &ClusterState,
     volume: &CustomVolume,
     resource: &Resource,
@@ -274,7 +275,7 @@ fn added(
 ) -> Option<u64> {
     let source = stored::predecessor(state, volume);
     let copies = 1 + standbys.get(&source.unwrap_or(volume).id).unwrap_or(&0);
-    let source = source.filter(|source| counts(state, source, &volume.project, resource));
+    let source = source.filter(|source| volume_counts(state, source, &volume.project, resource));
     Some(volume.size()?.saturating_sub(source.and_then(CustomVolume::size).unwrap_or_default()).saturating_mul(copies))
 }
 
@@ -305,13 +306,15 @@ fn usage(state: &ClusterState, project: &Project, resource: &Resource) -> Usage 
     for instance in instances(state, name) {
         match demand(state, instance, resource) {
             Demand::Of(amount) => used = used.saturating_add(amount.max(retained::amount(instance, resource))),
-            Demand::Unset => undeclared.push(open(project, resource, instance, "does not set it")),
-            Demand::Relative(what) => undeclared.push(open(project, resource, instance, &format!("sets {what}"))),
+            Demand::Unset => undeclared.push(undeclared_error(project, resource, instance, "does not set it")),
+            Demand::Relative(what) => {
+                undeclared.push(undeclared_error(project, resource, instance, &format!("sets {what}")))
+            }
         }
     }
     let standbys = LazyCell::new(|| stored::volume_standbys(state, name));
     for volume in volumes(state, name, resource) {
-        match added(state, volume, resource, &standbys) {
+        match volume_usage(state, volume, resource, &standbys) {
             Some(amount) => used = used.saturating_add(amount),
             None => {
                 let of = name.as_str();
@@ -361,9 +364,9 @@ pub fn remaining(state: &ClusterState, project: &ProjectName, resource: &Resourc
     Some(limits(project).get(resource)?.saturating_sub(usage(state, project, resource).used))
 }
 
-/// Names all that a new instance must have and does not: a root disk, and an amount of each resource that its project
-/// limits. Apply refuses it for the first of them.
-pub fn lacking(state: &ClusterState, instance: &Instance) -> Vec<String> {
+/// Lists the required settings that a new instance lacks: a root disk, and an amount of each resource that its project
+/// limits. Apply would only report the first of them.
+pub fn missing_settings(state: &ClusterState, instance: &Instance) -> Vec<String> {
     let root = state.root_disk(&instance.project, &instance.spec).is_none().then(|| "a root disk".to_owned());
     let limited = state.projects.get(&instance.project).map(limits).unwrap_or_default().into_keys();
     // Without a root disk, it is not known yet which pool's limit applies.
@@ -389,11 +392,8 @@ pub fn hides_pool(project: &Project, pool: &PoolName) -> bool {
     limits(project).get(&Resource::DiskIn(pool.clone())) == Some(&0)
 }
 
-/// Checks a project against its limits, after a change from the state `before`.
-///
-/// # Errors
-/// The first limit that is exceeded, with its value and the resulting use; or the instance that does not declare a
-/// limited resource; or the new disk whose size its pool would not enforce.
+/// Checks a project against its limits, after a change from the state `before`. Refuses an exceeded limit, an instance
+/// that does not declare a limited resource, and a new disk whose size its pool would not enforce.
 pub(crate) fn check(before: &ClusterState, state: &ClusterState, project: &Project) -> Outcome {
     for (resource, limit) in limits(project) {
         let Usage { used, undeclared } = usage(state, project, &resource);
@@ -416,7 +416,7 @@ pub(crate) fn check(before: &ClusterState, state: &ClusterState, project: &Proje
     unenforced::check(before, state, project)
 }
 
-/// Returns the use that a project may keep regardless of `limit`: what it had before, unless the limit is new or lower.
+/// Returns the use that a project may keep regardless of `limit`: its previous use, unless the limit is new or lower.
 fn tolerated(before: &ClusterState, project: &ProjectName, resource: &Resource, limit: u64) -> Usage {
     let project = before.projects.get(project).filter(|project| {
         before.feature_level >= LEVEL_10 && limits(project).get(resource).is_some_and(|former| *former <= limit)
@@ -444,7 +444,7 @@ fn advice(state: &ClusterState, resource: &Resource) -> &'static str {
     }
 }
 
-fn open(project: &Project, resource: &Resource, instance: &Instance, what: &str) -> Rejected {
+fn undeclared_error(project: &Project, resource: &Resource, instance: &Instance, what: &str) -> Rejected {
     let must = resource.declared_by();
     let why = format!(
         "project {:?} is limited, so each instance must set {must} (or a profile of it): instance {:?} {what}",

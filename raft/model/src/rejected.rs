@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 /// Refusal of a command. It is the same on every replica, and nothing changed.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 pub enum Rejected {
-    /// `what` is the kind of object, as users call it.
+    /// `what` is the name of the kind of object, such as `instance`.
     #[error("{what} not found: {name}")]
     NotFound { what: String, name: String },
     #[error("{what} already exists: {name}")]

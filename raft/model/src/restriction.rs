@@ -51,13 +51,13 @@ const LOWLEVEL: &[&str] = &[
 
 /// Whether a key of `config` gives low-level access. Members of an earlier release do not know the VM keys, and all
 /// members must refuse the same ones.
-fn lowlevel(state: &ClusterState, config: &Config, key: &str) -> bool {
+fn is_lowlevel_key(state: &ClusterState, config: &Config, key: &str) -> bool {
     let isolated = instance::SECURITY_IDMAP_ISOLATED;
     LOWLEVEL.contains(&key)
-        // Containers of other projects may have the same numbers of the host.
+        // Without isolation, the container shares its host IDs with containers of other projects.
         || (key == isolated.name() && !isolated.of(config))
         || (state.feature_level >= LEVEL_9 && key == instance::RAW_QEMU.name())
-        // They name files of the host.
+        // These keys name files of the host.
         || (state.feature_level >= LEVEL_9 && [instance::VM_KERNEL.name(), instance::VM_INITRD.name()].contains(&key))
 }
 
@@ -67,7 +67,7 @@ pub fn restricted(project: &Project) -> bool {
 }
 
 /// Returns the value in effect for a key of a restricted project: the configured one, or the default of the key table.
-fn word<'a>(project: &'a Project, key: &str) -> &'a str {
+fn effective_value<'a>(project: &'a Project, key: &str) -> &'a str {
     match project.config.get(key).filter(|v| !v.is_empty()) {
         Some(value) => value,
         None => keys::find(project::TABLE, key).map_or("block", |k| k.default),
@@ -76,17 +76,14 @@ fn word<'a>(project: &'a Project, key: &str) -> &'a str {
 
 /// Whether the project blocks what `key` controls.
 pub fn blocks(project: &Project, key: &Key<&'static str>) -> bool {
-    restricted(project) && word(project, key.name()) == "block"
+    restricted(project) && effective_value(project, key.name()) == "block"
 }
 
-/// Checks that virtual machines of a project may have directories of their member. Their root user is the member's there, and
-/// could leave programs that run with its rights.
-///
-/// # Errors
-/// Names the restriction.
+/// Checks that virtual machines of a project may share directories of their member. The guest's root user acts as the
+/// host's root in such a directory, and could leave setuid programs there.
 pub fn check_vm_directories(state: &ClusterState, project: &ProjectName) -> Result<(), String> {
     let Some(project) = state.projects.get(project) else { return Ok(()) };
-    match devices::against_host_owners(project) {
+    match devices::restriction_on_host_owners(project) {
         Some(key) => {
             Err(format!("{key} keeps virtual machines of this project from folders of their member; {}", remedy(key)))
         }
@@ -121,7 +118,7 @@ pub fn opens_network(project: &Project, network: &str) -> bool {
 
 /// Whether the project may use interfaces of the host that are not managed networks.
 pub fn opens_host_interfaces(project: &Project) -> bool {
-    !restricted(project) || word(project, project::RESTRICTED_DEVICES_NIC.name()) == "allow"
+    !restricted(project) || effective_value(project, project::RESTRICTED_DEVICES_NIC.name()) == "allow"
 }
 
 impl ClusterState {
@@ -141,7 +138,7 @@ impl ClusterState {
     }
 
     /// Whether networks of a project may use an uplink.
-    pub fn may_lead_out(&self, project: &ProjectName, uplink: &NetworkName) -> bool {
+    pub fn may_use_uplink(&self, project: &ProjectName, uplink: &NetworkName) -> bool {
         project.is_default() || self.projects.get(project).is_none_or(|p| opens_uplink(p, uplink.as_str()))
     }
 
@@ -154,15 +151,13 @@ impl ClusterState {
 
 /// Whether the project's restrictions allow its networks to use an uplink.
 fn opens_uplink(project: &Project, uplink: &str) -> bool {
-    let named = || word(project, UPLINKS).split(',').any(|name| name.trim() == uplink);
+    let named = || effective_value(project, UPLINKS).split(',').any(|name| name.trim() == uplink);
     !restricted(project) || named()
 }
 
 /// Checks the instances, profiles, volumes and networks of a project against its restrictions. Networks of the default
-/// project are exempt: they belong to the cluster's operators.
-///
-/// # Errors
-/// Names the restriction, and the owner of the key or device that violates it.
+/// project are exempt: they belong to the cluster's operators. An error names the restriction, and the object that
+/// violates it.
 pub(crate) fn check(state: &ClusterState, project: &Project) -> Outcome {
     imposed::check_metered(state, project)?;
     if !restricted(project) {
@@ -183,7 +178,7 @@ pub(crate) fn check(state: &ClusterState, project: &Project) -> Outcome {
         check_backup_target(project, &format!("storage volume {:?}", volume.name.as_str()), &volume.config)?;
     }
     for network in state.networks.values().filter(|n| n.project == project.name) {
-        if let Some(uplink) = network.uplink().filter(|uplink| !state.may_lead_out(&project.name, &uplink.name)) {
+        if let Some(uplink) = network.uplink().filter(|uplink| !state.may_use_uplink(&project.name, &uplink.name)) {
             let of = project.name.as_str();
             let network = network.name.as_str();
             let why = format!("project {of:?} does not allow uplink {:?} of network {network:?}", uplink.name.as_str());
@@ -220,7 +215,8 @@ fn check_one(state: &ClusterState, project: &Project, owner: &str, config: &Conf
     let lowlevel_keys = project::RESTRICTED_CONTAINERS_LOWLEVEL;
     if blocks(project, &lowlevel_keys) {
         let exempt = ids::allowed(project, owner, config)?.then(|| instance::RAW_IDMAP.name());
-        if let Some(key) = config.keys().find(|key| lowlevel(state, config, key) && Some(key.as_str()) != exempt) {
+        if let Some(key) = config.keys().find(|key| is_lowlevel_key(state, config, key) && Some(key.as_str()) != exempt)
+        {
             return refuse(lowlevel_keys.name(), key.clone());
         }
     }
@@ -240,12 +236,12 @@ pub fn allows_backup_target(project: &Project, target: &str) -> bool {
     list(project, TARGETS).is_none_or(|mut allowed| allowed.any(|name| name == target))
 }
 
-/// Checks `backups.target`, which instances, profiles and volumes have alike.
+/// Checks `backups.target`, a key of instances, profiles and volumes.
 fn check_backup_target(project: &Project, owner: &str, config: &Config) -> Outcome {
     let key = instance::BACKUPS_TARGET;
     let Some(target) = key.text(config).filter(|target| !allows_backup_target(project, target)) else { return Ok(()) };
     let name = project.name.as_str();
-    let allowed = word(project, TARGETS);
+    let allowed = effective_value(project, TARGETS);
     Err(invalid(TARGETS, format!("project {name:?} does not allow {key}={target} of {owner}: use one of {allowed}")))
 }
 

@@ -1,7 +1,7 @@
 //! Root disks that only grow: file systems in shared pools, and the disks of tenants with a quota.
 //!
-//! The state counts a smaller size at once, but the owner may be unable to apply it. The instance would then hold more than
-//! its project counts.
+//! A smaller size would count for the quota at once, but the owner may be unable to shrink the disk. The instance could
+//! then store more than its project is charged for.
 
 use crate::instance::{Instance, Kind, Spec};
 use crate::keys::disk;
@@ -19,8 +19,8 @@ impl ClusterState {
         self.feature_level >= LEVEL_10 && self.projects.get(project).is_some_and(has_quota)
     }
 
-    /// Returns the size that the root disk of an instance cannot go below in `project`, and the reason.
-    fn least_root(&self, found: &Instance, project: &ProjectName) -> Option<(u64, &'static str)> {
+    /// Returns the minimum size of the root disk of an instance in `project`, and the reason for it.
+    fn min_root_size(&self, found: &Instance, project: &ProjectName) -> Option<(u64, &'static str)> {
         if self.feature_level < LEVEL_10 {
             return None;
         }
@@ -32,16 +32,26 @@ impl ClusterState {
             return Some((size.unwrap_or(DISK_SIZE), "is on shared storage"));
         }
         let counts = (!is_container || pool.kind != PoolKind::Dir) && self.bounds_disks(project, &root.pool);
-        Some((size.filter(|_| counts)?, "counts for the quota of a restricted project"))
+        if !counts {
+            return None;
+        }
+        Some((size?, "counts for the quota of a restricted project"))
     }
 
     fn is_root_below(&self, project: &ProjectName, spec: &Spec, least: u64) -> bool {
         self.root_disk(project, spec).and_then(|root| root.size).is_some_and(|size| (1..least).contains(&size))
     }
 
-    /// Refuses to shrink the root disk of an instance, which gets `project`, `spec` and the profiles of `after`.
-    pub(crate) fn keeps_root(&self, found: &Instance, after: &Self, project: &ProjectName, spec: &Spec) -> Outcome {
-        match self.least_root(found, project) {
+    /// Refuses to shrink the root disk of an instance. Its new size follows from `project`, `spec` and the profiles in
+    /// `after`.
+    pub(crate) fn check_root_not_shrunk(
+        &self,
+        found: &Instance,
+        after: &Self,
+        project: &ProjectName,
+        spec: &Spec,
+    ) -> Outcome {
+        match self.min_root_size(found, project) {
             Some((least, why)) if after.is_root_below(project, spec, least) => Err(invalid(
                 "devices",
                 format!("the root disk of {} {why}, and cannot shrink: copy it with a smaller size", found.name),
@@ -52,7 +62,7 @@ impl ClusterState {
 
     /// Returns `spec` for new content of an instance, with a root device of its own if the disk would shrink otherwise.
     pub fn with_kept_root(&self, found: &Instance, mut spec: Spec) -> Spec {
-        let Some((least, _)) = self.least_root(found, &found.project) else { return spec };
+        let Some((least, _)) = self.min_root_size(found, &found.project) else { return spec };
         if self.is_root_below(&found.project, &spec, least)
             && let Some((name, mut root)) = self.root_device(&found.project, &spec)
         {

@@ -27,7 +27,7 @@ pub struct Secrets {
     /// Level 11: the replacement of the CA, while it is in progress.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub rotation: Option<Box<Rotation>>,
-    /// Level 11: the certificates that were shown with a private key, each with what identifies that key.
+    /// Level 11: the certificates that the API exposed with a private key, each with a string that identifies that key.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub exposed: BTreeMap<ShownCertificate, String>,
 }

@@ -38,7 +38,7 @@ pub enum Stage {
     /// Arrives with the volume of a copy that is being made.
     #[serde(rename = "Coming")]
     Receiving,
-    /// Level 9: goes if the rebuild or refresh in progress succeeds.
+    /// Level 9: obsolete; it is removed if the rebuild or refresh in progress succeeds.
     Former,
 }
 
@@ -71,7 +71,7 @@ pub struct Snapshot<S: ?Sized = Spec> {
 /// A snapshot of either kind of volume, for code that does not read its configuration.
 pub type AnySnapshot = Snapshot<dyn Debug + Send + Sync>;
 
-/// What the snapshot of a custom volume saves besides the content.
+/// The settings that the snapshot of a custom volume saves besides the content.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct VolumeSpec {
     pub description: String,
@@ -99,14 +99,16 @@ impl<S: ?Sized> Snapshot<S> {
 
 impl ClusterState {
     /// Returns a snapshot of any volume.
-    pub fn snapshot(&self, (volume, id): (VolumeId, SnapshotId)) -> Option<&AnySnapshot> {
+    pub fn snapshot(&self, key: (VolumeId, SnapshotId)) -> Option<&AnySnapshot> {
+        let (volume, id) = key;
         match self.snapshots.get(&(InstanceId(volume.0), id)) {
             Some(snapshot) => Some(snapshot),
             None => self.volume_snapshots.get(&(volume, id)).map(|snapshot| snapshot as _),
         }
     }
 
-    pub(crate) fn snapshot_mut(&mut self, (volume, id): (VolumeId, SnapshotId)) -> Option<&mut AnySnapshot> {
+    pub(crate) fn snapshot_mut(&mut self, key: (VolumeId, SnapshotId)) -> Option<&mut AnySnapshot> {
+        let (volume, id) = key;
         // `get_mut` copies a part of a table even if it finds nothing, and readers compare tables by pointer first.
         if self.volume_snapshots.contains_key(&(volume, id)) {
             self.volume_snapshots.get_mut(&(volume, id)).map(|snapshot| snapshot as _)

@@ -1,8 +1,8 @@
-//! Snapshots and backups of an instance that include its storage volumes, all from one moment.
+//! Snapshots and backups of an instance that include its storage volumes, all taken at the same point in time.
 //!
-//! Each volume has an ordinary snapshot or backup record. The instance's task takes all of them and reports only on that
-//! of the root volume, whose stage the others follow. The group of a backup lasts as long as the backup. That of a
-//! snapshot ends once it is taken: from then on, each snapshot belongs to its volume.
+//! Each volume has an ordinary snapshot or backup record. The instance's task takes all snapshots, but reports only on
+//! the root volume's; the stages of the others are derived from that. A backup's group lasts as long as the backup. A
+//! snapshot's group ends once it is taken: from then on, each snapshot belongs to its volume.
 
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
@@ -24,7 +24,7 @@ pub struct GroupVolume {
 }
 
 impl GroupVolume {
-    /// Derives the id of the snapshot from that of the root volume's. It keeps the time, so it sorts like that.
+    /// Derives the snapshot id from the id of the root volume's snapshot. The time bits are kept, so both sort alike.
     pub(crate) fn new(root: SnapshotId, volume: VolumeId, devices: Vec<String>) -> Self {
         let (high, low) = volume.0.as_u64_pair();
         let mixed = ((high ^ low).wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 2) | 1;
@@ -40,8 +40,10 @@ impl GroupVolume {
 impl ClusterState {
     /// Returns the storage volumes that are saved with an instance, each with all devices that refer to it.
     pub fn saved_volumes(&self, instance: &Instance) -> Vec<(&CustomVolume, Vec<String>)> {
-        let owner = instance.placement.owner().filter(|_| self.feature_level >= LEVEL_10);
-        let Some((node, _)) = owner else { return Vec::new() };
+        if self.feature_level < LEVEL_10 {
+            return Vec::new();
+        }
+        let Some((node, _)) = instance.placement.owner() else { return Vec::new() };
         let devices = self.expanded_devices(&instance.project, &instance.spec);
         let saved = devices.values().filter_map(|properties| {
             let volume = self.volume_on(node, &instance.project, device::parse(properties).ok()?.volume()?)?;
@@ -60,7 +62,7 @@ impl ClusterState {
         self.snapshot_groups.get(&(root.into(), id)).map_or(&[], Vec::as_slice)
     }
 
-    /// Returns the snapshot or backup of a root volume that this one of a storage volume belongs to.
+    /// Returns the snapshot or backup of a root volume whose group contains this snapshot of a storage volume.
     pub fn group_root(&self, key: (VolumeId, SnapshotId)) -> Option<(VolumeId, SnapshotId)> {
         let mut groups = self.snapshot_groups.iter();
         groups.find(|(_, volumes)| volumes.iter().any(|one| one.key() == key)).map(|(root, _)| *root)

@@ -1,9 +1,9 @@
-//! Standby copies: the members that keep a copy of an instance with its storage volumes, and which volumes those are.
+//! Standby copies: which members keep a copy of an instance, and which of its storage volumes they copy.
 //!
 //! ```text
 //!  leader --SetStandbys--> state.standbys --> each of these members fetches what has changed, again and again
 //! ```
-//! How old the copies are changes all the time, and is not part of the state.
+//! The age of the copies changes constantly, and is not part of the state.
 
 use std::collections::BTreeSet;
 
@@ -32,21 +32,21 @@ impl ClusterState {
         self.standbys.iter().filter_map(kept)
     }
 
-    /// Returns what a member copies in one round with an instance: as much of its group as that member keeps.
+    /// Returns the part of an instance's group that a member keeps copies of, and copies in one round.
     pub fn copied_group<'a>(&'a self, node: NodeId, instance: &'a Instance) -> InstanceGroup<'a> {
-        let group = self.group_among(instance, |other| self.is_keeper(node, other.id));
+        let group = self.group_among(instance, |other| self.is_assigned_standby(node, other.id));
         if self.cannot_copy(&group).is_some() { InstanceGroup::alone(instance) } else { group }
     }
 
     /// Whether a member is assigned a copy of an instance.
-    pub fn is_keeper(&self, node: NodeId, id: InstanceId) -> bool {
+    pub fn is_assigned_standby(&self, node: NodeId, id: InstanceId) -> bool {
         self.standbys_of(id).any(|keeper| keeper == node)
     }
 
     /// Whether a member is assigned a copy of a root volume or a storage volume.
     pub fn is_copied_to(&self, node: NodeId, id: VolumeId) -> bool {
-        let Some(volume) = self.volumes.get(&id) else { return self.is_keeper(node, InstanceId(id.0)) };
-        let mut users = self.instances_with(volume).filter(|user| self.is_keeper(node, user.id));
+        let Some(volume) = self.volumes.get(&id) else { return self.is_assigned_standby(node, InstanceId(id.0)) };
+        let mut users = self.instances_with(volume).filter(|user| self.is_assigned_standby(node, user.id));
         users.any(|user| self.copied_group(node, user).volumes.iter().any(|copied| copied.id == id))
     }
 
@@ -64,15 +64,15 @@ impl ClusterState {
         volume.is_standby() && (is_needed || is_chosen())
     }
 
-    /// Says why the storage volumes of a group get no copies, and it cannot fail over.
+    /// Returns why the storage volumes of a group get no standby copies, so that it cannot fail over.
     pub fn cannot_copy(&self, group: &InstanceGroup<'_>) -> Option<String> {
         if self.is_mixed(group) {
             return Some("only some of its volumes are in shared pools: move the others there, too".to_owned());
         }
-        if !group.needs_one_moment() {
+        if !group.needs_atomic_copy() {
             return None;
         }
-        // They would be paused for a full copy in each round.
+        // Without atomic snapshots, VMs would have to be paused for a full copy in each round.
         let vms = group.instances.iter().filter(|instance| instance.spec.kind == Kind::VirtualMachine);
         let disks = group.volumes.iter().filter(|volume| volume.content == Content::Block).map(|volume| volume.id);
         let pool = vms.map(|vm| VolumeId::from(vm.id)).chain(disks).find_map(|id| self.dir_pool_of(id))?;
@@ -81,7 +81,7 @@ impl ClusterState {
         ))
     }
 
-    /// Returns the pool of a volume if that has standby copies, and takes no snapshots at one moment.
+    /// Returns the pool of a volume, if it is a local pool without atomic snapshots.
     pub(crate) fn dir_pool_of(&self, id: VolumeId) -> Option<PoolName> {
         self.pool_of(id).filter(|name| {
             self.pools.get(name).is_some_and(|pool| !pool.kind.copies_at_once() && !pool.kind.is_shared())

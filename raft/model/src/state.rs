@@ -90,8 +90,8 @@ pub struct ClusterState {
     /// Level 9: decisions about lost members.
     #[serde(skip_serializing_if = "Failover::is_unused")]
     pub failover: Failover,
-    /// Level 9: instances that were deleted while their member was off, with that and the pool of their disks. It removes
-    /// these when it is back.
+    /// Level 9: instances that were deleted while their member was fenced, each with that member and the pool of its
+    /// root disk. The member removes these disks when it returns.
     #[serde(skip_serializing_if = "Table::is_empty")]
     pub leftovers: Table<InstanceId, (NodeId, PoolName)>,
     /// Keyed by instance first, so that snapshots of one instance are adjacent; ids increase with time.
@@ -103,7 +103,7 @@ pub struct ClusterState {
     #[serde(rename = "snapshot_burials")]
     pub snapshots_removed: u64,
     pub warnings: Table<WarningId, Warning>,
-    /// Storage volumes of users; the root volumes of instances are not among them.
+    /// Custom storage volumes. The root volumes of instances are not included.
     pub volumes: Table<VolumeId, CustomVolume>,
     /// Index of the `volumes` that are not being deleted.
     pub volume_names: Table<(PoolName, ProjectName, VolumeName, NodeId), VolumeId>,
@@ -122,13 +122,12 @@ pub struct ClusterState {
     pub volume_tombstones: Table<VolumeId, u64>,
     /// Total number of volumes removed.
     pub volumes_removed: u64,
-    /// Volumes that went with a member that was removed by force, also the root volumes of its instances. They have
-    /// tombstones, but nobody has deleted them: they are still on its disks, and can be recovered.
+    /// Custom and root volumes that were lost with a member that was removed by force. They have tombstones, but their
+    /// data is still on that member's disks, and can be recovered.
     pub lost_volumes: Table<VolumeId, ()>,
-    /// Backup targets.
     #[serde(rename = "vaults")]
     pub backup_targets: Table<BackupTargetName, BackupTarget>,
-    /// What is known of the scheduled backups of each volume, by target.
+    /// The status of the scheduled backups of each volume, by target.
     pub series: Table<(VolumeId, BackupTargetName), Series>,
     /// Level 10: the snapshots of storage volumes that belong to a snapshot or backup of a root volume.
     #[serde(skip_serializing_if = "Table::is_empty")]

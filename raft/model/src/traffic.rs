@@ -1,7 +1,7 @@
 //! The monthly traffic limit of a project: `limits.traffic`.
 //!
-//! Members count what guests send, and the leader sums that. The state holds only the fact that a project has reached its
-//! limit; the action follows from that and from the project's keys.
+//! Members count the bytes that guests send, and the leader sums the counts. The state holds only the fact that a
+//! project has reached its limit; the action follows from that and from the project's keys.
 
 use crate::device::Rates;
 use crate::keys::project::LIMITS_TRAFFIC_ACTION;

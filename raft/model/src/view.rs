@@ -8,7 +8,7 @@ use crate::acl::{Acl, Subject};
 use crate::device::{self, Device, Reference, Root};
 use crate::instance::{Config, Devices, Instance, Intent, Spec};
 use crate::level::LEVEL_9;
-use crate::member::{EVERYBODY, Health, Member};
+use crate::member::{DEFAULT_GROUP, Health, Member};
 use crate::network::nic::fixed;
 use crate::network::{Network, NetworkKind};
 use crate::volume::CustomVolume;
@@ -79,9 +79,9 @@ impl ClusterState {
         self.members.values().find(|m| m.name == *name)
     }
 
-    /// Whether a group of this name would hold every member.
-    pub fn means_everybody(&self, group: &str) -> bool {
-        group == EVERYBODY && !self.groups.keys().any(|stored| stored.as_str() == EVERYBODY)
+    /// Whether this is the default group and it is not stored yet, so that it implicitly contains every member.
+    pub fn is_implicit_default_group(&self, group: &str) -> bool {
+        group == DEFAULT_GROUP && !self.groups.keys().any(|stored| stored.as_str() == DEFAULT_GROUP)
     }
 
     /// Whether the health controller considers `node` to be online.
@@ -160,7 +160,7 @@ impl ClusterState {
 
     /// Returns the instance's root disk.
     pub fn root_disk(&self, project: &ProjectName, spec: &Spec) -> Option<Root> {
-        // Asked several times whenever an instance changes, so nothing is copied, and little is parsed.
+        // This runs several times for each change of an instance, so it copies no devices and only parses disks at `/`.
         let layers = self.profiles_of(project, spec).map(|profile| &profile.devices).chain([&spec.devices]);
         let devices: BTreeMap<&String, &Config> = layers.flatten().collect();
         let mut disks = devices.into_values().filter(|properties| keys::disk::PATH.text(properties) == Some("/"));
@@ -184,7 +184,7 @@ impl ClusterState {
             Reference::Pool(pool) => self.pools.contains_key(pool),
             Reference::Volume(pool, volume) => self.volumes_named(pool, project, volume).any(CustomVolume::is_ready),
             Reference::Network(network) => self.network_of(project, network).is_some(),
-            Reference::Acl(acl) => self.acls.contains_key(&self.meant(project, acl)),
+            Reference::Acl(acl) => self.acls.contains_key(&self.resolve_network_name(project, acl)),
             Reference::Bridge(_)
             | Reference::Interface(_)
             | Reference::Member
@@ -195,21 +195,21 @@ impl ClusterState {
 
     /// Returns the URLs of objects that use a network: instances, profiles, and networks that have it as their uplink.
     pub fn network_users(&self, network: &NetworkKey) -> Vec<String> {
-        // Members of earlier releases do not count what names a managed bridge as one of the host, and all members must
-        // decide alike whether a network may go.
+        // Members of earlier releases do not count interfaces that name a managed bridge as their `parent`, and all
+        // members must agree on whether a network may be removed.
         let all = self.feature_level >= LEVEL_9;
         let mut users = self.users(|project, device| {
             let nic = device.nic().filter(|nic| all || nic.network().is_some());
-            nic.and_then(|nic| self.network_on(project, nic)).is_some_and(|on| on.goes_by(network))
+            nic.and_then(|nic| self.network_on(project, nic)).is_some_and(|on| on.has_id(network))
         });
         users.extend(self.networks.values().filter(|n| n.uplink().as_ref() == Some(network)).map(network_url));
         users
     }
 
-    /// Returns the URLs of instances and profiles with a fixed address that their bridge, a managed network, does not
-    /// have: DHCP gives them others.
-    pub fn stranded_on(&self, network: &NetworkKey) -> Vec<String> {
-        self.users(|project, device| fixed::misfits(self, project, device, network))
+    /// Returns the URLs of instances and profiles with a fixed address that does not fit this managed bridge. DHCP
+    /// assigns them other addresses.
+    pub fn users_with_unusable_address(&self, network: &NetworkKey) -> Vec<String> {
+        self.users(|project, device| fixed::has_unusable_address(self, project, device, network))
     }
 
     /// Returns the URLs of objects that use an access control list: networks, instances, profiles, and other lists
@@ -229,17 +229,17 @@ impl ClusterState {
         let both = |device: &Device, network: &NetworkName| {
             device.refers_to(Reference::Network(network)) && device.refers_to(Reference::Acl(&acl.name))
         };
-        let worn = |network: &Network| {
+        let is_on_interface = |network: &Network| {
             !self.users(|project, device| *project == network.project && both(device, &network.name)).is_empty()
         };
         let bridges = self.networks.values().filter(|n| n.kind == NetworkKind::Bridge && n.project == acl.project);
         let mut bridges = bridges.map(|n| (n, n.acls().0.contains(acl)));
-        bridges.find(|(network, own)| *own || worn(network)).map(|(network, _)| &network.name)
+        bridges.find(|(network, own)| *own || is_on_interface(network)).map(|(network, _)| &network.name)
     }
 
     /// Returns the URLs of access control lists whose rules refer to a peering of the network: `peer`, or any peering
     /// if `None`.
-    pub fn acls_about(&self, network: &NetworkKey, peer: Option<&PeerName>) -> Vec<String> {
+    pub fn acls_naming_peer(&self, network: &NetworkKey, peer: Option<&PeerName>) -> Vec<String> {
         let meant = |of: &NetworkName, name: &PeerName| *of == network.name && peer.is_none_or(|peer| peer == name);
         let named = |subject: &Subject| matches!(subject, Subject::Peer(of, name) if meant(of, name));
         self.acls_with(&network.project, named).map(acl_url).collect()
@@ -309,7 +309,7 @@ impl ClusterState {
     }
 
     /// Returns the instances on `node` that are not being deleted.
-    pub fn living_on(&self, node: NodeId) -> impl Iterator<Item = &Instance> {
+    pub fn undeleted_instances_on(&self, node: NodeId) -> impl Iterator<Item = &Instance> {
         self.assigned_to(node).filter(|i| i.run.intent != Intent::Deleted)
     }
 }

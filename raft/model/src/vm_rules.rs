@@ -62,7 +62,8 @@ impl UnsavableDevice {
 }
 
 impl ClusterState {
-    /// Returns why a paused VM must stay on its member; `None` for other instances. Plans and moves both decide by this.
+    /// Returns why a paused VM must stay on its member; `None` for other instances. Both planning and moving use this
+    /// check.
     pub fn paused_migration_blocker(&self, instance: &Instance) -> Option<String> {
         if !self.can_move_paused(instance) {
             return None;

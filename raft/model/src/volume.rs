@@ -29,7 +29,7 @@ use crate::instance::{self, Config, Instance, Intent, Kind};
 use crate::pool::{Locality, Pool};
 use crate::{ClusterState, Epoch, InstanceId, NodeId, PoolName, ProjectName, Timestamp, VolumeId};
 
-/// What a volume holds.
+/// Content type of a volume.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum Content {
     /// A tree of files.
@@ -38,7 +38,7 @@ pub enum Content {
     /// A disk, for virtual machines.
     #[serde(rename = "block")]
     Block,
-    /// An ISO image, which virtual machines have as a CD. Nobody writes to it.
+    /// A read-only ISO image, which virtual machines see as a CD.
     #[serde(rename = "iso")]
     Iso,
 }
@@ -158,10 +158,12 @@ impl<'a> Volume<'a> {
     pub fn stage(self) -> Stage {
         match self.record {
             Record::Root(instance) if instance.run.intent == Intent::Deleted => Stage::Deleting,
-            Record::Root(instance) if instance.made() => Stage::Ready,
-            Record::Root(instance) => match instance.current_report().filter(|_| instance.settled()) {
-                Some(report) => Stage::Failed { reason: report.reason.clone().unwrap_or_default() },
-                None => Stage::Pending,
+            Record::Root(instance) if instance.has_root_volume() => Stage::Ready,
+            Record::Root(instance) => match instance.current_report() {
+                Some(report) if instance.settled() => {
+                    Stage::Failed { reason: report.reason.clone().unwrap_or_default() }
+                }
+                Some(_) | None => Stage::Pending,
             },
             Record::Custom(volume) => volume.stage.clone(),
         }

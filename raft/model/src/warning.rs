@@ -27,8 +27,8 @@ pub enum Kind {
     ImageReplicas,
     /// OVN's northbound database cannot be written: logical networks are not updated.
     NorthboundUnreachable,
-    /// The northbound database refuses the configuration of a network, or another firewall on a host keeps guests from
-    /// it.
+    /// The northbound database refuses the configuration of a network, or another firewall on a host blocks its
+    /// traffic.
     NetworkFailure,
     /// Level 9: the disks below a storage pool have a fault, and it still works.
     PoolDegraded,
@@ -38,7 +38,7 @@ pub enum Kind {
     UnknownVolumes,
     /// Level 9: the last scheduled backup of an instance or a storage volume has failed.
     BackupFailure,
-    /// Level 9: a backup could not be restored when that was tried.
+    /// Level 9: the trial restore of a backup has failed.
     BackupUnusable,
     /// Level 9: a standby copy of an instance is missing, or older than it should be.
     StandbyCopy,
@@ -60,7 +60,7 @@ pub enum Kind {
     DeferredChange,
     /// Level 11: a private key that was shown as part of a certificate is still in use.
     ExposedKey,
-    /// Level 11: a copy that lacks something is being sent to LXD or Incus. The warning has the ID of the original's volume.
+    /// Level 11: an incomplete copy is being sent to LXD or Incus. The warning has the ID of the original's volume.
     IncompleteCopy,
 }
 
@@ -161,8 +161,8 @@ pub struct Cause {
 }
 
 impl Cause {
-    /// Whether the member itself reports the problem and its end; the leader does it for all others. Those about standby
-    /// copies without a member, about failover and about the web certificate come from their own controllers.
+    /// Whether the warning is raised and resolved outside the leader's warning controller: by the member itself or, for
+    /// standby copies without a member, failover and the web certificate, by their own controllers.
     pub fn reported_by_member(&self) -> bool {
         match self.kind {
             Kind::HostLacks

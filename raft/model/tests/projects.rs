@@ -9,7 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use basalt_model::acl::{Acl, Action, Rule, RuleState};
 use basalt_model::address_set::AddressSet;
-use basalt_model::change::Held;
+use basalt_model::change::ProjectObject;
 use basalt_model::command::{
     AclCommand, AddressSetCommand, ClusterCommand, Expect, ImageCommand, InstanceCommand, NetworkCommand, PoolCommand,
     ProfileCommand, ProjectCommand, ZoneCommand,
@@ -499,9 +499,9 @@ fn what_a_project_holds_is_in_a_fixed_order_and_can_be_removed() {
     let id = InstanceId(Uuid::from_u128(99));
     world.ok(create(id, "full", "c1", &[("network", "lan0")]));
 
-    let mut held = world.0.held_by(&project("full"));
+    let mut held = world.0.objects_in_project(&project("full"));
     held.sort_by_key(|object| object.section);
-    let paths: Vec<String> = held.iter().map(Held::path).collect();
+    let paths: Vec<String> = held.iter().map(ProjectObject::path).collect();
     let expected = [
         "/1.0/instances/c1",
         "/1.0/profiles/default",
@@ -518,7 +518,7 @@ fn what_a_project_holds_is_in_a_fixed_order_and_can_be_removed() {
     let at = Timestamp(2);
     let delete = InstanceCommand::SetRun { id, intent: Intent::Deleted, restart: false, stop, at };
     world.ok(Command::Instance(delete));
-    for object in world.0.held_by(&project("full")) {
+    for object in world.0.objects_in_project(&project("full")) {
         object.removal.into_iter().for_each(|removal| world.ok(removal));
     }
     world.ok(Command::Project(ProjectCommand::Remove(project("full"))));

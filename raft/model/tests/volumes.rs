@@ -404,7 +404,7 @@ fn projects_have_volumes_of_their_own_or_those_of_all() {
     assert_eq!(world.0.volume_users(id(1)), ["/1.0/instances/c?project=plain"]);
     world.busy(set_project("plain", &[]), "the project uses one in instance c");
     world.busy(set_project("own", &shares), "the project has storage volume own data");
-    let held = world.0.held_by(&own).pop().unwrap();
+    let held = world.0.objects_in_project(&own).pop().unwrap();
     assert_eq!(held.path(), "/1.0/storage-pools/p/volumes/custom/own%20data");
     assert_eq!(held.removal, Some(delete(2)));
 }

@@ -76,9 +76,6 @@ pub const KEYS: [&str; 5] = [
 ];
 
 /// Reads [`KEYS`] from the configuration of a network or an interface.
-///
-/// # Errors
-/// Names the invalid key.
 pub fn assigned(config: &BTreeMap<String, String>) -> Result<(Vec<AclName>, Defaults), InvalidKey> {
     let text = |key: &str| config.get(key).map(String::as_str).unwrap_or_default();
     let mut names = Vec::new();

@@ -1,7 +1,6 @@
 //! Names of architectures.
 
-/// Architectures that guests can have, under the kernel's names. The others are LXD's numbers, which old examples have,
-/// and Debian's names.
+/// Architectures that guests can have: the kernel's name, and its aliases, which are LXD's number and Debian's name.
 const ARCHITECTURES: &[(&str, &[&str])] = &[
     ("i686", &["1", "i386"]),
     ("x86_64", &["2", "amd64"]),
@@ -15,10 +14,7 @@ const ARCHITECTURES: &[(&str, &[&str])] = &[
     ("loongarch64", &["15"]),
 ];
 
-/// Returns the kernel's name for an architecture.
-///
-/// # Errors
-/// Lists the known architectures.
+/// Returns the kernel's name for an architecture. An error lists the known architectures.
 pub fn kernel_name(text: &str) -> Result<&'static str, String> {
     let found = ARCHITECTURES.iter().find(|(name, others)| *name == text || others.contains(&text));
     found.map(|(name, _)| *name).ok_or_else(|| {

@@ -5,7 +5,7 @@
 //!   the same for vendor data and the network         +--> Data --> image templates, guest API, disk `cidata`
 //!   cloud-init.ssh-keys.* --> users with their keys -'
 //! ```
-//! Text of users stays as it is. What is added to it goes into a part of its own, which cloud-init merges.
+//! The user's text is never modified. Additions go into a separate part, which cloud-init merges with it.
 
 mod listed;
 
@@ -22,19 +22,19 @@ use crate::keys::parse::parse_ssh_key;
 
 type Config = BTreeMap<String, String>;
 
-/// How cloud-init merges lists that it finds twice: it appends the second one.
+/// The `merge_how` value that appends a list to an earlier list with the same key.
 const MERGE: &str = "dict(recurse_array)+list(append)";
-/// For values that cloud-init cannot append to: the second one replaces the first.
+/// The `merge_how` value that replaces an earlier value, for values that cloud-init cannot append to.
 const REPLACE: &str = "dict(replace)";
 /// A user's public keys, and the accounts to import keys from.
 const FIELDS: [&str; 2] = ["ssh_authorized_keys", "ssh_import_id"];
 
-/// Beginnings of data that can be one part of several.
-const PARTS: [&str; 4] = ["#cloud-config", "#!", "#cloud-boothook", "## template: jinja"];
-/// The same of data that has parts itself, or changes others.
-const WHOLE: [&str; 2] = ["#cloud-config-archive", "#cloud-config-jsonp"];
+/// Headers of formats that can be one part of a multi-part archive.
+const PART_HEADERS: [&str; 4] = ["#cloud-config", "#!", "#cloud-boothook", "## template: jinja"];
+/// Headers of formats that cannot be such a part, because they have parts themselves or modify other parts.
+const NON_PART_HEADERS: [&str; 2] = ["#cloud-config-archive", "#cloud-config-jsonp"];
 
-/// What cloud-init gets besides its metadata. `None` if the image decides.
+/// The user data, vendor data and network configuration for cloud-init. `None` leaves each to the image.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Data {
     pub user: Option<String>,
@@ -56,7 +56,7 @@ impl Data {
         data
     }
 
-    /// Adds users to the user data or, if only the vendor data has any, to that: cloud-init takes one list.
+    /// Adds users to the user data, or to the vendor data if only that lists users: cloud-init uses only one list.
     fn add(&mut self, users: Vec<Value>) {
         if users.is_empty() {
             return;
@@ -73,7 +73,7 @@ impl Data {
     }
 }
 
-/// Returns the configuration as templates of images see it. They ask for the data under its present or its former name.
+/// Returns the configuration for image templates, which may read the data under its current or its former key.
 pub fn for_templates(mut config: Config) -> Config {
     let Data { user, vendor, network } = Data::of(&config);
     let all = [(CLOUD_INIT_USER_DATA, user), (CLOUD_INIT_VENDOR_DATA, vendor), (CLOUD_INIT_NETWORK_CONFIG, network)];
@@ -123,7 +123,7 @@ fn former_name(key: &OptionalKey<String>) -> String {
     USER.with(key.name().rsplit('.').next().unwrap_or_default())
 }
 
-/// Returns the users that get keys for SSH, as in `users` of cloud-init.
+/// Returns the users that get SSH keys, as entries for cloud-init's `users`.
 fn users(config: &Config) -> Vec<Value> {
     let mut users: BTreeMap<&str, [Vec<&str>; 2]> = BTreeMap::new();
     for (_, text) in CLOUD_INIT_SSH_KEYS.of(config) {
@@ -143,24 +143,25 @@ fn users(config: &Config) -> Vec<Value> {
     users.into_iter().map(entry).collect()
 }
 
-/// Whether the data can be one part of several.
+/// Whether the data can be one part of a multi-part archive.
 fn can_be_part(text: &str) -> bool {
     let text = text.trim_start().to_ascii_lowercase();
     let begins = |all: &[&str]| all.iter().any(|word| text.starts_with(word));
-    text.is_empty() || begins(&PARTS) && !begins(&WHOLE)
+    text.is_empty() || begins(&PART_HEADERS) && !begins(&NON_PART_HEADERS)
 }
 
-/// Returns the data with more users. JSON is also YAML.
+/// Returns the data with additional users. They are written as JSON, which is valid YAML.
 fn with_users(text: &str, mut users: Vec<Value>) -> String {
     let mut merge = MERGE;
     match Listed::of(text) {
         Some(Listed { entries, is_list }) => {
             users.iter_mut().for_each(|user| join(user, &entries));
             if !is_list {
-                (users, merge) = ([entries, users].concat(), REPLACE);
+                users = [entries, users].concat();
+                merge = REPLACE;
             }
         }
-        // The one that the image would have without any list.
+        // Keep the default user, which the image would create if there were no list.
         None => users.insert(0, "default".into()),
     }
     if text.trim().is_empty() {
@@ -170,8 +171,8 @@ fn with_users(text: &str, mut users: Vec<Value>) -> String {
     format!("#cloud-config-archive\n{}\n", json!([{ "content": text }, { "content": more }]))
 }
 
-/// Makes cloud-init add the keys of a user to those that the same user has in `entries`. It merges entries before it
-/// treats `-` in their fields as `_`, so the spelling must be the same.
+/// Makes cloud-init add the keys of a user to those that the same user has in `entries`. cloud-init merges entries
+/// before it converts `-` in field names to `_`, so the spelling of the fields must match.
 fn join(user: &mut Value, entries: &[Value]) {
     let own: Vec<&Value> = entries.iter().filter(|entry| entry["name"] == user["name"]).collect();
     let present = FIELDS.map(|field| {

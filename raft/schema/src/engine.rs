@@ -51,7 +51,7 @@ pub enum Ability {
     Mounts,
     /// Attaching block devices and disk images of the host as disks.
     Drives,
-    /// Interfaces that share one of the host, take it or are routed to.
+    /// Interfaces of the types macvlan, ipvlan, physical and routed.
     Interfaces,
 }
 

@@ -1,4 +1,4 @@
-//! How users name hardware of a member: PCI addresses, IDs of vendors and products, NUMA nodes.
+//! Identifiers of host hardware: PCI addresses, vendor and product IDs, and NUMA nodes.
 
 use std::fmt;
 use std::str::FromStr;
@@ -23,7 +23,7 @@ impl PciAddress {
     }
 }
 
-/// Without a domain, as `lspci` prints addresses by default, that is 0.
+/// The domain defaults to 0, because `lspci` omits it by default.
 impl FromStr for PciAddress {
     type Err = String;
 
@@ -44,7 +44,7 @@ impl FromStr for PciAddress {
     }
 }
 
-/// As the kernel names the device.
+/// Formats the address as the kernel names the device.
 impl fmt::Display for PciAddress {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{:04x}:{:02x}:{:02x}.{}", self.domain, self.bus, self.slot, self.function)
@@ -55,7 +55,7 @@ impl fmt::Display for PciAddress {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct HardwareId(u16);
 
-/// The kernel writes `0x` before those of PCI devices.
+/// Accepts the prefix `0x`, which the kernel writes before PCI IDs.
 impl FromStr for HardwareId {
     type Err = String;
 
@@ -72,16 +72,16 @@ impl fmt::Display for HardwareId {
     }
 }
 
-/// Reads at most `longest` digits, and no sign.
-fn hexadecimal(digits: &str, longest: usize) -> Option<u32> {
-    let is_plain = digits.len() <= longest && digits.bytes().all(|digit| digit.is_ascii_hexdigit());
-    u32::from_str_radix(digits, 16).ok().filter(|_| is_plain)
+/// Parses a hexadecimal number of at most `max_digits` digits, without a sign.
+fn hexadecimal(digits: &str, max_digits: usize) -> Option<u32> {
+    let is_plain = digits.len() <= max_digits && digits.bytes().all(|digit| digit.is_ascii_hexdigit());
+    if is_plain { u32::from_str_radix(digits, 16).ok() } else { None }
 }
 
 /// `limits.cpu.nodes`: the NUMA nodes of its member that a virtual machine runs on.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Nodes {
-    /// The one least used by other VMs.
+    /// The node that other VMs use least.
     Balanced,
     /// Sorted numbers.
     Set(Vec<u32>),

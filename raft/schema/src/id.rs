@@ -14,7 +14,7 @@ use crate::level::LEVEL_9;
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("invalid {what} {given:?}: {why}")]
 pub struct InvalidName {
-    /// Kind of name, as users call it.
+    /// The kind of name, such as `instance name`.
     pub what: &'static str,
     /// The rejected text.
     pub given: String,
@@ -84,28 +84,28 @@ uuid_id!(
     WarningId
 );
 
-/// A bit in the version of a UUID that no instance and no storage volume has set: a copy is never taken for either.
-const MARK: u128 = 1 << 79;
+/// Marks the id of a standby copy. It is a bit of the UUID version that no id of an instance or a volume has set.
+const STANDBY_BIT: u128 = 1 << 79;
 
 impl VolumeId {
-    /// Returns the volume in which a member keeps its copy of a root or storage volume. It is another one on each member.
+    /// Returns the id of a member's standby copy of a root or storage volume. The id differs on each member.
     pub fn standby(volume: impl Into<VolumeId>, node: NodeId) -> Self {
-        VolumeId(Uuid::from_u128(volume.into().0.as_u128() ^ MARK ^ u128::from(node.0)))
+        VolumeId(Uuid::from_u128(volume.into().0.as_u128() ^ STANDBY_BIT ^ u128::from(node.0)))
     }
 
-    /// Returns the storage volume that keeps a volume's data from a lost owner.
+    /// Returns the id of the custom volume in which a former owner keeps a volume's data after a failover.
     pub fn abandoned(volume: impl Into<VolumeId>, epoch: Epoch) -> Self {
         VolumeId(Uuid::from_u128(volume.into().0.as_u128() ^ u128::from(epoch.0) << 16))
     }
 
     /// Whether the volume is a standby copy.
     pub fn is_standby(self) -> bool {
-        self.0.as_u128() & MARK != 0
+        self.0.as_u128() & STANDBY_BIT != 0
     }
 
-    /// Returns the volume that this one is a copy of, if `node` keeps it.
+    /// Returns the id of the original volume, if this is the id of a standby copy on `node`.
     pub fn original(self, node: NodeId) -> VolumeId {
-        VolumeId(Uuid::from_u128(self.0.as_u128() ^ MARK ^ u128::from(node.0)))
+        VolumeId(Uuid::from_u128(self.0.as_u128() ^ STANDBY_BIT ^ u128::from(node.0)))
     }
 }
 
@@ -115,7 +115,7 @@ impl From<InstanceId> for VolumeId {
     }
 }
 
-/// Declares a validated name: its type, what users call it, and the rule that it follows.
+/// Declares a validated name: its type, its name in messages, and its validation function.
 macro_rules! text_name {
     ($(#[$doc:meta])* $name:ident, $what:literal, $rule:path) => {
         $(#[$doc])*
@@ -222,7 +222,7 @@ fn segment(s: &str) -> Result<(), &'static str> {
 }
 
 /// Accepts names of snapshots, which often contain a time of day.
-fn moment(s: &str) -> Result<(), &'static str> {
+fn snapshot_name(s: &str) -> Result<(), &'static str> {
     if s.is_empty() || s.len() > 128 {
         return Err("must be 1 to 128 characters long");
     }
@@ -238,8 +238,8 @@ fn moment(s: &str) -> Result<(), &'static str> {
     Ok(())
 }
 
-/// Accepts names that are shown to people and stand in URLs, but never in a path of the host.
-fn title(s: &str) -> Result<(), &'static str> {
+/// Accepts names that are displayed and used in URLs, but never in a path on the host.
+fn display_name(s: &str) -> Result<(), &'static str> {
     if s.is_empty() || s.chars().count() > 128 {
         return Err("must be 1 to 128 characters long");
     }
@@ -253,7 +253,7 @@ fn title(s: &str) -> Result<(), &'static str> {
 }
 
 /// Accepts segments that begin with a letter.
-fn worded(s: &str) -> Result<(), &'static str> {
+fn segment_starting_with_letter(s: &str) -> Result<(), &'static str> {
     if s.starts_with(|c: char| c.is_ascii_alphabetic()) { segment(s) } else { Err("must begin with a letter") }
 }
 
@@ -318,7 +318,7 @@ text_name!(
     /// An address set's name.
     SetName,
     "network address set name",
-    worded
+    segment_starting_with_letter
 );
 text_name!(
     /// An instance's name: unique in its project, and the guest's host name.
@@ -330,13 +330,13 @@ text_name!(
     /// A snapshot's name: unique among those of its instance or storage volume.
     SnapshotName,
     "snapshot name",
-    moment
+    snapshot_name
 );
 text_name!(
     /// A backup's name: unique among those of its instance or storage volume.
     BackupName,
     "backup name",
-    moment
+    snapshot_name
 );
 text_name!(
     /// A member's name: unique in the cluster.
@@ -354,13 +354,13 @@ text_name!(
     /// A storage volume's name: unique in its pool and project on each member.
     VolumeName,
     "storage volume name",
-    title
+    display_name
 );
 text_name!(
     /// A backup target's name. Its files on the members are called after it.
     BackupTargetName,
     "backup target name",
-    worded
+    segment_starting_with_letter
 );
 text_name!(
     /// A network's name; for a bridge also its interface on every member.
@@ -372,7 +372,7 @@ text_name!(
     /// An access control list's name; cannot be mistaken for an address.
     AclName,
     "network ACL name",
-    worded
+    segment_starting_with_letter
 );
 text_name!(
     /// A peering's name: unique in its network.
@@ -454,7 +454,7 @@ impl InstanceName {
 }
 
 impl VolumeName {
-    /// Returns the name as it stands in a URL.
+    /// Returns the name, percent-encoded for a URL.
     pub fn in_url(&self) -> String {
         let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || matches!(byte, b'-' | b'_' | b'.' | b'~');
         let encode = |byte: u8| if is_plain(byte) { char::from(byte).to_string() } else { format!("%{byte:02X}") };

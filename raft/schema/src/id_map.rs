@@ -12,7 +12,7 @@ pub enum IdKind {
     Group,
 }
 
-/// Users or groups of the host that a container has as its own.
+/// A range of host user or group IDs that is mapped into a container.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct HostIds {
     pub kind: IdKind,
@@ -32,9 +32,6 @@ impl HostIds {
 }
 
 /// Parses `raw.idmap`: lines such as `both 1000 1000`, `uid 50-60 500-510` or `gid 50 500`, the host's IDs first.
-///
-/// # Errors
-/// Describes what is wrong with `text`.
 pub fn parse_host_ids(text: &str) -> Result<Vec<HostIds>, String> {
     let lines: Vec<(&str, usize)> = text.lines().map(str::trim).zip(1..).filter(|(line, _)| !line.is_empty()).collect();
     if lines.len() > MAX_LINES {
@@ -70,9 +67,6 @@ fn parse_line(line: &str) -> Result<Vec<HostIds>, String> {
 }
 
 /// Parses a list of IDs and ranges: `1000,2000-2010`.
-///
-/// # Errors
-/// Describes what is wrong with `text`.
 pub fn parse_id_ranges(text: &str) -> Result<Vec<RangeInclusive<u32>>, String> {
     text.split(',').map(str::trim).map(parse_range).collect()
 }

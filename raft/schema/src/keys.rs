@@ -47,7 +47,7 @@ pub mod zone_record;
 use std::collections::BTreeMap;
 use std::fmt;
 
-use check::Takes;
+use check::ValueFormat;
 pub use entry::Entry;
 pub use kinds::check_kind;
 pub use nearest::hint;
@@ -61,36 +61,36 @@ fn text<'a>(config: &'a Config, name: &str) -> Option<&'a str> {
 }
 
 /// Returns the value of a key, if it is set, or an error if it is invalid.
-fn checked<T>(entry: &Entry, takes: &Takes<T>, config: &Config) -> Result<Option<T>, InvalidKey> {
+fn checked<T>(entry: &Entry, value_format: &ValueFormat<T>, config: &Config) -> Result<Option<T>, InvalidKey> {
     let Some(text) = text(config, entry.name) else { return Ok(None) };
     let wrong = |why| InvalidKey { key: entry.name.to_owned(), why };
     entry.check.accepts(text).map_err(wrong)?;
-    takes.read(text).map(Some).ok_or_else(|| wrong(format!("{text:?} is not {}", entry.check.describe())))
+    value_format.read(text).map(Some).ok_or_else(|| wrong(format!("{text:?} is not {}", entry.check.describe())))
 }
 
-/// A key that always has a value, because its default is one.
+/// A key that always has a value, because its default is a valid value.
 #[derive(Debug)]
 pub struct Key<T> {
     pub entry: Entry,
-    takes: Takes<T>,
+    value_format: ValueFormat<T>,
 }
 
 /// A key that may have no value.
 #[derive(Debug)]
 pub struct OptionalKey<T> {
     pub entry: Entry,
-    takes: Takes<T>,
+    value_format: ValueFormat<T>,
 }
 
-/// All keys with a common prefix, and perhaps a common end.
+/// A family of keys with a common prefix and an optional common suffix, such as `volatile.*.hwaddr`.
 #[derive(Debug)]
 pub struct Family {
     pub entry: Entry,
 }
 
 impl<T> Key<T> {
-    const fn new(entry: Entry, takes: Takes<T>) -> Self {
-        Key { entry, takes }
+    const fn new(entry: Entry, value_format: ValueFormat<T>) -> Self {
+        Key { entry, value_format }
     }
 
     pub const fn name(&self) -> &'static str {
@@ -104,16 +104,13 @@ impl<T> Key<T> {
 
     /// Parses `text`. Returns the default if it is missing or invalid.
     pub fn read(&self, text: Option<&str>) -> T {
-        let given = text.and_then(|text| self.takes.read(text));
-        given.or_else(|| self.takes.read(self.entry.default)).expect("a test reads each default")
+        let given = text.and_then(|text| self.value_format.read(text));
+        given.or_else(|| self.value_format.read(self.entry.default)).expect("a test reads each default")
     }
 
-    /// Returns the value in effect.
-    ///
-    /// # Errors
-    /// The key is set to an invalid value.
+    /// Returns the value in effect, or an error if the key is set to an invalid value.
     pub fn checked(&self, config: &Config) -> Result<T, InvalidKey> {
-        let given = checked(&self.entry, &self.takes, config)?;
+        let given = checked(&self.entry, &self.value_format, config)?;
         Ok(given.unwrap_or_else(|| self.read(None)))
     }
 
@@ -124,13 +121,13 @@ impl<T> Key<T> {
 
     #[cfg(test)]
     fn read_default(&self) {
-        assert!(self.takes.read(self.entry.default).is_some(), "{self}: its default is no value");
+        assert!(self.value_format.read(self.entry.default).is_some(), "{self}: its default is no value");
     }
 }
 
 impl<T> OptionalKey<T> {
-    const fn new(entry: Entry, takes: Takes<T>) -> Self {
-        OptionalKey { entry, takes }
+    const fn new(entry: Entry, value_format: ValueFormat<T>) -> Self {
+        OptionalKey { entry, value_format }
     }
 
     pub const fn name(&self) -> &'static str {
@@ -144,15 +141,12 @@ impl<T> OptionalKey<T> {
 
     /// Parses `text`. Returns `None` if it is missing or invalid.
     pub fn read(&self, text: Option<&str>) -> Option<T> {
-        self.takes.read(text?)
+        self.value_format.read(text?)
     }
 
-    /// Returns the value, if it is set.
-    ///
-    /// # Errors
-    /// The key is set to an invalid value.
+    /// Returns the value if the key is set, or an error if that value is invalid.
     pub fn checked(&self, config: &Config) -> Result<Option<T>, InvalidKey> {
-        checked(&self.entry, &self.takes, config)
+        checked(&self.entry, &self.value_format, config)
     }
 
     /// Returns the text of the key as written, if it is set.
@@ -184,11 +178,11 @@ impl<T> fmt::Display for OptionalKey<T> {
 }
 
 impl Family {
-    const fn new<T>(entry: Entry, _: Takes<T>) -> Self {
+    const fn new<T>(entry: Entry, _: ValueFormat<T>) -> Self {
         Family { entry }
     }
 
-    /// Returns what `name` has in place of the `*`, or `None` if `name` is not in the family.
+    /// Returns the part of `name` that matches the `*`, or `None` if `name` is not in the family.
     pub fn rest<'a>(&self, name: &'a str) -> Option<&'a str> {
         self.entry.rest(name)
     }
@@ -198,7 +192,7 @@ impl Family {
         self.entry.name.replacen('*', &rest.to_string(), 1)
     }
 
-    /// Returns all keys of the family that are set, each as what it has in place of the `*`, and their values.
+    /// Returns the keys of the family that are set: the part of each that matches the `*`, and its value.
     pub fn of<'a>(&self, config: &'a Config) -> impl Iterator<Item = (&'a str, &'a str)> + use<'a> {
         let entry = self.entry;
         config.iter().filter_map(move |(name, value)| Some((entry.rest(name)?, value.as_str())))
@@ -208,9 +202,9 @@ impl Family {
 /// A kind of object, with its keys.
 #[derive(Debug, Clone, Copy)]
 pub struct Object {
-    /// Name for programs, as LXD and Incus have it.
+    /// Machine-readable name, as in LXD and Incus.
     pub name: &'static str,
-    /// Title for people.
+    /// Human-readable title.
     pub title: &'static str,
     /// Sentence that says how the keys are set.
     pub how: &'static str,
@@ -222,12 +216,12 @@ pub struct Object {
 /// only(type of instance);`
 macro_rules! table {
     ($object:literal, $title:literal, $how:literal;
-     $($name:ident: $kind:ident $(<$of:ty>)? = $key:literal, $takes:expr, $default:literal, $help:literal
+     $($name:ident: $kind:ident $(<$of:ty>)? = $key:literal, $value_format:expr, $default:literal, $help:literal
         $(, $trait:ident $(($level:expr))?)*;)*) => {
         $(pub const $name: $kind$(<$of>)? = {
-            let takes = $takes;
-            let entry = super::Entry::new($key, takes.check, $default, $help)$(.$trait($($level)?))*;
-            $kind::new(entry, takes)
+            let value_format = $value_format;
+            let entry = super::Entry::new($key, value_format.check, $default, $help)$(.$trait($($level)?))*;
+            $kind::new(entry, value_format)
         };)*
 
         /// All keys of the table.
@@ -275,10 +269,7 @@ pub fn find(table: &'static [Entry], name: &str) -> Option<&'static Entry> {
     table.iter().find(|entry| entry.covers(name))
 }
 
-/// Checks every key of `config` as all members of a cluster at this feature level do. Reports all mistakes together.
-///
-/// # Errors
-/// The keys that are unknown or have an invalid value.
+/// Validates every key of `config` by the rules of this feature level. Returns all unknown and invalid keys together.
 pub fn validate(table: &'static [Entry], config: &Config, level: u32) -> Result<(), Vec<InvalidKey>> {
     let verdict = |name: &str, value: &str| match find(table, name) {
         None => Err(format!("Unknown configuration key{}", hint(table, name, level))),

@@ -21,7 +21,7 @@ impl Kind {
         }
     }
 
-    /// Returns the name for users of all instances of this type.
+    /// Returns the plural name of the type, for messages.
     pub fn plural(self) -> &'static str {
         match self {
             Kind::Container => "containers",

@@ -4,9 +4,6 @@
 //! TB, PB, EB) and binary ones (KiB, MiB, GiB, TiB, PiB, EiB); no suffix means bytes.
 
 /// Parses a size in bytes.
-///
-/// # Errors
-/// Describes what is wrong with `text`.
 pub fn parse_bytes(text: &str) -> Result<u64, String> {
     let digits = text.find(|c: char| !c.is_ascii_digit()).unwrap_or(text.len());
     let (number, suffix) = text.split_at(digits);
@@ -34,9 +31,6 @@ pub fn parse_bytes(text: &str) -> Result<u64, String> {
 }
 
 /// Parses a rate in bits per second, from 1 kbit to 100 Gbit: the range supported for an interface.
-///
-/// # Errors
-/// Describes what is wrong with `text`.
 pub fn parse_rate(text: &str) -> Result<u64, String> {
     let digits = text.find(|c: char| !c.is_ascii_digit()).unwrap_or(text.len());
     let (number, suffix) = text.split_at(digits);
@@ -60,19 +54,16 @@ pub fn parse_rate(text: &str) -> Result<u64, String> {
 /// How fast a disk may be read or written.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum DiskRate {
-    /// Bytes a second.
+    /// Bytes per second.
     Bytes(u64),
-    /// Requests a second.
+    /// Requests per second.
     Requests(u64),
 }
 
 /// The highest rate that QEMU can limit.
 const MAX_DISK_RATE: u64 = 1_000_000_000_000_000;
 
-/// Parses a rate of a disk: bytes a second, as in `30MB`, or requests a second, as in `500iops`.
-///
-/// # Errors
-/// Describes what is wrong with `text`.
+/// Parses a disk rate: bytes per second, as in `30MB`, or requests per second, as in `500iops`.
 pub fn parse_disk_rate(text: &str) -> Result<DiskRate, String> {
     let rate = match text.strip_suffix("iops").map(str::parse::<u64>) {
         Some(Ok(count)) => DiskRate::Requests(count),
@@ -94,9 +85,6 @@ pub enum Cpu {
 }
 
 /// Parses `limits.cpu`: `2`, `0-3`, `0,2,4-5`. A single number is a count; pin one CPU with `3-3`.
-///
-/// # Errors
-/// Describes what is wrong with `text`.
 pub fn parse_cpu(text: &str) -> Result<Cpu, String> {
     let bad = || format!("{text:?} is neither a count nor a set of CPUs such as 0-3 or 0,2");
     if let Ok(count) = text.parse::<u32>() {
@@ -123,7 +111,7 @@ pub fn parse_cpu(text: &str) -> Result<Cpu, String> {
 const PROCESSORS_PER_CPU: u32 = 4;
 
 /// Returns the most CPUs with which a virtual machine can start on a member that has `cpus`.
-pub fn most_processors(cpus: u32) -> u32 {
+pub fn max_processors(cpus: u32) -> u32 {
     cpus.saturating_mul(PROCESSORS_PER_CPU)
 }
 
@@ -137,9 +125,6 @@ pub enum Allowance {
 }
 
 /// Parses `limits.cpu.allowance`: `50%` or `25ms/100ms`.
-///
-/// # Errors
-/// Describes what is wrong with `text`.
 pub fn parse_allowance(text: &str) -> Result<Allowance, String> {
     let bad = || format!("{text:?} is neither a share such as 50% nor a quota such as 25ms/100ms");
     if let Some(percent) = text.strip_suffix('%') {
@@ -179,9 +164,6 @@ impl Memory {
 }
 
 /// Parses `limits.memory`: `512MiB` or `50%`.
-///
-/// # Errors
-/// Describes what is wrong with `text`.
 pub fn parse_memory(text: &str) -> Result<Memory, String> {
     if let Some(percent) = text.strip_suffix('%') {
         return match percent.parse() {

@@ -1,4 +1,4 @@
-//! Options of mount(8) that a single mount can have, whatever other mounts of its file system have.
+//! Per-mount options of mount(8), which do not affect other mounts of the same file system.
 
 /// One option. Options that would lift a restriction of the host are left out.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -14,7 +14,7 @@ pub enum MountFlag {
 }
 
 impl MountFlag {
-    /// Whether the option forbids the guest something.
+    /// Whether the option restricts what the guest may do.
     pub fn restricts(self) -> bool {
         matches!(self, MountFlag::NoDev | MountFlag::NoExec | MountFlag::NoSuid | MountFlag::ReadOnly)
     }
@@ -47,9 +47,6 @@ impl MountFlag {
 }
 
 /// Parses a list such as `noexec,nosuid`. Returns each option once, sorted.
-///
-/// # Errors
-/// Names the option that is not supported.
 pub fn parse_flags(text: &str) -> Result<Vec<MountFlag>, String> {
     let flag = |word: &str| {
         let known = MountFlag::ALL.into_iter().find(|flag| flag.as_str() == word);

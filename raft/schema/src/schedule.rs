@@ -1,5 +1,5 @@
-//! Schedules: `snapshots.schedule`, in cron's five fields (`minute hour day month weekday`, in UTC) or by alias. The
-//! alias `@startup` names no time, but each start of the instance; `@never` names nothing, in place of a profile's schedule.
+//! Schedules such as `snapshots.schedule`, in cron's five fields (`minute hour day month weekday`, in UTC) or by alias.
+//! The alias `@startup` means each start of the instance. `@never` matches nothing, and overrides a profile's schedule.
 
 use std::collections::BTreeSet;
 
@@ -41,7 +41,7 @@ pub struct Minute {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Schedule {
     parts: Vec<Fields>,
-    /// Whether it also names each start of the instance.
+    /// Whether the schedule includes `@startup`.
     pub at_start: bool,
 }
 
@@ -52,16 +52,13 @@ struct Fields {
     days: BTreeSet<u8>,
     months: BTreeSet<u8>,
     weekdays: BTreeSet<u8>,
-    /// Both the day of the month and the day of the week are given: one of them has to match.
+    /// Whether both the day of the month and the day of the week are given. As in cron, either of them then matches.
     either: bool,
 }
 
 impl Schedule {
-    /// Parses five cron fields or an alias, or several of these with a comma and a space between them: a comma alone is part
-    /// of a field. Between aliases, it will do.
-    ///
-    /// # Errors
-    /// Describes what is wrong with `text`.
+    /// Parses five cron fields or an alias, or several of these separated by a comma and a space. A comma alone is part
+    /// of a field, except between aliases.
     pub fn parse(text: &str) -> Result<Schedule, String> {
         let mut schedule = Schedule { parts: Vec::new(), at_start: false };
         for one in text.split(", ").map(str::trim) {
@@ -104,7 +101,7 @@ impl Schedule {
         }
     }
 
-    /// Whether it names any minute.
+    /// Whether the schedule matches any time, as opposed to only `@startup` or `@never`.
     pub fn has_times(&self) -> bool {
         !self.parts.is_empty()
     }
@@ -144,8 +141,8 @@ fn fields(text: &str) -> Result<Fields, String> {
     })
 }
 
-/// `*`, `?` (the same), `7`, `1-5`, each with `/2` or without, and lists of them. The numbers from `first` on may have
-/// `names`.
+/// Parses one cron field: a list of `*`, `?` (the same), `7` or `1-5`, each with an optional step such as `/2`. `names`
+/// are the names of the numbers from `first` on.
 fn field(text: &str, first: u8, last: u8, names: &[&str]) -> Result<BTreeSet<u8>, String> {
     let bad = || format!("{text:?} is not a list of numbers or ranges between {first} and {last}, nor *");
     let mut all = BTreeSet::new();

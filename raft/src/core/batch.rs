@@ -1,7 +1,8 @@
 //! Group commit: commands that arrive during a commit enter the log together after it.
 //!
-//! Most of what a commit costs, on all members, is the same for one entry and for many: syncs, messages, wake-ups. A command
-//! that finds no commit under way does not wait, unless many callers have just been writing at once.
+//! Most of the cost of a commit (syncs, messages, wake-ups) is the same for one entry as for many. A command that
+//! arrives while no commit is in progress is submitted at once, unless many callers have just been writing
+//! concurrently.
 
 use std::time::Duration;
 
@@ -18,41 +19,42 @@ use super::Raft;
 use super::thread::EngineThread;
 use crate::types::{Fatal, LeaderId, Request, TypeConfig};
 
-/// Longest wait for the commit under way. With slow disks or links, several then overlap.
-const LINGER: Duration = Duration::from_millis(3);
+/// Longest wait for the commit in progress before the next batch starts. With slow disks or links, commits then
+/// overlap.
+const COMMIT_WAIT: Duration = Duration::from_millis(3);
 /// Longest wait after a commit for the next commands of its callers. Timers round it up to at most 2 ms.
-const GATHER: Duration = Duration::from_millis(1);
-/// Fewest concurrent callers for which that is done. The steps of a single launch or move must not wait.
-const CALLERS: usize = 5;
+const GATHER_TIMEOUT: Duration = Duration::from_millis(1);
+/// Minimum number of concurrent callers for that wait. The sequential steps of one launch or move must not be delayed.
+const MIN_CONCURRENT_CALLERS: usize = 5;
 /// Commands that may be queued; further callers wait.
-const QUEUED: usize = 256;
+const QUEUE_CAPACITY: usize = 256;
 
-type Written = Result<ClientWriteResponse<TypeConfig>, RaftError<TypeConfig, ClientWriteError<TypeConfig>>>;
-type Queued = (Request, LeaderId, oneshot::Sender<Written>);
+type WriteResult = Result<ClientWriteResponse<TypeConfig>, RaftError<TypeConfig, ClientWriteError<TypeConfig>>>;
+type QueuedCommand = (Request, LeaderId, oneshot::Sender<WriteResult>);
 
 #[derive(Debug)]
 pub(crate) struct Batcher {
-    queue: mpsc::Sender<Queued>,
+    queue: mpsc::Sender<QueuedCommand>,
     _task: Task<()>,
 }
 
 impl Batcher {
     pub(super) fn start(thread: &EngineThread, raft: Raft) -> Self {
-        let (queue, queued) = mpsc::channel(QUEUED);
-        // On its thread, the engine does not run before it has the whole batch.
+        let (queue, queued) = mpsc::channel(QUEUE_CAPACITY);
+        // Runs on the engine's thread, so that the engine cannot run before the whole batch is submitted.
         Batcher { queue, _task: thread.spawn("raft-batches", submit(raft, queued)) }
     }
 
-    /// Has the engine commit and apply a command, if this member is still that `leader`. If this is dropped, the command
-    /// may enter the log or not.
-    pub(crate) async fn write(&self, request: Request, leader: LeaderId) -> Written {
+    /// Commits and applies a command, if this member is still that `leader`. If the future is dropped, it is unknown
+    /// whether the command enters the log.
+    pub(crate) async fn write(&self, request: Request, leader: LeaderId) -> WriteResult {
         let (reply, written) = oneshot::channel();
         self.queue.send((request, leader, reply)).await.map_err(|_| Fatal::Stopped)?;
         written.await.map_err(|_| Fatal::Stopped)?
     }
 }
 
-async fn submit(raft: Raft, mut queued: mpsc::Receiver<Queued>) {
+async fn submit(raft: Raft, mut queued: mpsc::Receiver<QueuedCommand>) {
     let mut batch = Vec::new();
     let mut running = FuturesUnordered::new();
     let mut callers = 0;
@@ -60,32 +62,35 @@ async fn submit(raft: Raft, mut queued: mpsc::Receiver<Queued>) {
     loop {
         // Both arms are cancel-safe.
         tokio::select! {
-            taken = queued.recv_many(&mut batch, QUEUED) => if taken == 0 {
+            taken = queued.recv_many(&mut batch, QUEUE_CAPACITY) => if taken == 0 {
                 return;
             },
             Some(()) = running.next() => continue,
         }
         if running.is_empty() {
-            gather(&mut queued, &mut batch, callers, committed + GATHER).await;
+            gather(&mut queued, &mut batch, callers, committed + GATHER_TIMEOUT).await;
         }
         let size = batch.len();
-        running.extend(batch.drain(..).map(|command| write(&raft, command)));
-        // Slower ones continue concurrently with the next batch.
-        let _ = timeout(LINGER, async { while running.next().await.is_some() {} }).await;
-        (callers, committed) = (size + queued.len(), Instant::now());
+        running.extend(batch.drain(..).map(|(request, leader, reply)| write(&raft, request, leader, reply)));
+        // Writes that take longer continue concurrently with the next batch.
+        let _ = timeout(COMMIT_WAIT, async { while running.next().await.is_some() {} }).await;
+        callers = size + queued.len();
+        committed = Instant::now();
     }
 }
 
 /// Adds commands to `batch` until it has one for each of the `callers`. With a fast disk, a commit ends before most of them
 /// have sent their next command, and batches would stay small.
 async fn gather<T>(queued: &mut mpsc::Receiver<T>, batch: &mut Vec<T>, callers: usize, deadline: Instant) {
-    if callers >= CALLERS && Instant::now() < deadline {
-        let filled = async { while batch.len() < callers.min(QUEUED) && queued.recv_many(batch, QUEUED).await > 0 {} };
+    if callers >= MIN_CONCURRENT_CALLERS && Instant::now() < deadline {
+        let filled = async {
+            while batch.len() < callers.min(QUEUE_CAPACITY) && queued.recv_many(batch, QUEUE_CAPACITY).await > 0 {}
+        };
         let _ = timeout_at(deadline, filled).await;
     }
 }
 
-async fn write(raft: &Raft, (request, leader, mut reply): Queued) {
+async fn write(raft: &Raft, request: Request, leader: LeaderId, mut reply: oneshot::Sender<WriteResult>) {
     tokio::select! {
         biased;
         () = reply.closed() => {}
@@ -93,7 +98,7 @@ async fn write(raft: &Raft, (request, leader, mut reply): Queued) {
     }
 }
 
-async fn commit(raft: &Raft, request: Request, leader: LeaderId) -> Written {
+async fn commit(raft: &Raft, request: Request, leader: LeaderId) -> WriteResult {
     let (responder, completed) = ProgressResponder::complete_only();
     raft.write(request).with_leader(leader).responder(responder).await?;
     completed.await.map_err(|_| Fatal::Stopped)?.map_err(RaftError::APIError)
@@ -106,15 +111,15 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn only_many_callers_are_waited_for_and_only_until_all_have_come() {
         for (callers, more, size, waited) in [
-            (CALLERS - 1, 2, 1, Duration::ZERO),
-            (CALLERS, 2, 3, GATHER),
-            (CALLERS, CALLERS - 1, CALLERS, Duration::ZERO),
+            (MIN_CONCURRENT_CALLERS - 1, 2, 1, Duration::ZERO),
+            (MIN_CONCURRENT_CALLERS, 2, 3, GATHER_TIMEOUT),
+            (MIN_CONCURRENT_CALLERS, MIN_CONCURRENT_CALLERS - 1, MIN_CONCURRENT_CALLERS, Duration::ZERO),
         ] {
-            let (queue, mut queued) = mpsc::channel(QUEUED);
+            let (queue, mut queued) = mpsc::channel(QUEUE_CAPACITY);
             let mut batch = vec![()];
             let begun = Instant::now();
             (0..more).for_each(|_| queue.try_send(()).unwrap());
-            gather(&mut queued, &mut batch, callers, begun + GATHER).await;
+            gather(&mut queued, &mut batch, callers, begun + GATHER_TIMEOUT).await;
             assert_eq!((batch.len(), begun.elapsed()), (size, waited), "{callers} callers");
         }
     }

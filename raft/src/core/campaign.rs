@@ -14,7 +14,7 @@ use super::Core;
 
 /// The other voters may have heard the leader slightly later, and refuse until their own lease has ended.
 const FIRST_DELAY: Duration = Duration::from_millis(10);
-/// Longer than a pre-vote and the request for the vote take to arrive.
+/// Length of each voter's time slot: longer than a pre-vote and the following vote request take to arrive.
 const DELAY_PER_RANK: Duration = Duration::from_millis(40);
 
 impl Core {
@@ -23,14 +23,16 @@ impl Core {
         let mut tried = None;
         loop {
             let contact = self.leader_contact();
-            let (Some(heard), Some(rank)) = (contact.filter(|_| contact != tried), self.rank()) else {
+            let new_contact = if contact == tried { None } else { contact };
+            let (Some(heard), Some(rank)) = (new_contact, self.rank()) else {
                 sleep(self.election_max).await;
                 continue;
             };
             let due = Instant::from_std(heard) + self.election_max + FIRST_DELAY + DELAY_PER_RANK * rank;
             sleep_until(due).await;
             if due.elapsed() > DELAY_PER_RANK {
-                // It is this member that was not running. The leader's messages may be waiting to be read.
+                // The timer fired late, so this member itself was paused. The leader's messages may be waiting to be
+                // read.
                 sleep(self.election_max / 2).await;
             }
             if self.leader_contact() == contact && self.rank().is_some() {
@@ -48,9 +50,9 @@ impl Core {
             return None;
         }
         let metrics = self.raft.metrics();
-        let seen = metrics.borrow_watched();
-        let leader = seen.current_leader?;
-        let followers = seen.membership_config.membership().voter_ids().filter(|id| *id != leader);
-        followers.zip(0..).find_map(|(id, rank)| (id == seen.id).then_some(rank))
+        let raft_metrics = metrics.borrow_watched();
+        let leader = raft_metrics.current_leader?;
+        let followers = raft_metrics.membership_config.membership().voter_ids().filter(|id| *id != leader);
+        followers.zip(0..).find_map(|(id, rank)| (id == raft_metrics.id).then_some(rank))
     }
 }

@@ -1,4 +1,4 @@
-//! A spare member follows the log through a relay: see [`basalt_model::member::voting`] for who is one.
+//! A spare member follows the log through a relay. [`basalt_model::member::voting`] decides which members are spare.
 //!
 //! ```text
 //!   leader --> voters
@@ -7,11 +7,11 @@
 //! A relay sends only messages that the leader could have sent itself. So the engine treats them like the leader's, and
 //! they may arrive late, twice, or while the leader sends its own.
 //!
-//! A member may miss the entry that takes it out of the group. So each one that hears no leader asks for the log, and the
-//! relay decides whether it is spare.
+//! A member may miss the entry that removes it from the Raft group. So every member without leader contact requests the
+//! log, and the relay decides whether that member is spare.
 //!
 //! **Failure.** If a relay fails, the member asks the other learners, then the voters, and the leader last. The leader
-//! makes it a learner for a while if it needs a snapshot, or if it goes offline because it finds none of them.
+//! temporarily makes it a learner if it needs a snapshot, or if it goes offline because it reaches no relay.
 
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::time::{Duration, Instant};
@@ -30,23 +30,23 @@ use crate::types::Metrics;
 /// Most entries that a member fetches from the leader. More would cost the leader as much as a learner does.
 pub(crate) const MAX_FETCH: u64 = 32;
 /// Delay between attempts in a cluster that is too small for spare members, as far as this member knows.
-const SELDOM: Duration = Duration::from_secs(5);
+const SMALL_CLUSTER_RETRY_INTERVAL: Duration = Duration::from_secs(5);
 /// How often a member checks whether it could use the relay that it prefers.
-const REVIEW: Duration = Duration::from_secs(10);
+const RELAY_REVIEW_INTERVAL: Duration = Duration::from_secs(10);
 
-/// The members that `me` asks for the log, in this order. It differs between members, which spreads them evenly, and a new
-/// learner moves only its own share of them.
-pub(crate) fn relays(me: u64, seen: &Metrics, state: &ClusterState) -> Vec<u64> {
-    let group = seen.membership_config.membership();
+/// Returns the relays that `me` asks for the log, in order of preference. Rendezvous hashing spreads the members evenly
+/// over the relays, and a new learner takes over only its own share of them.
+pub(crate) fn relays(me: u64, raft_metrics: &Metrics, state: &ClusterState) -> Vec<u64> {
+    let group = raft_metrics.membership_config.membership();
     let is_healthy = |id: &u64| state.members.get(&NodeId(*id)).is_some_and(is_heard);
     let mut relays: Vec<u64> = group.non_write_voter_ids().filter(is_healthy).chain(group.voter_ids()).collect();
     // A member that is far behind may have heard of a leader that is not in its group.
-    relays.extend(seen.current_leader.filter(|leader| !relays.contains(leader)));
+    relays.extend(raft_metrics.current_leader.filter(|leader| !relays.contains(leader)));
     relays.retain(|id| *id != me);
     relays.sort_by_cached_key(|id| {
         let mut hasher = DefaultHasher::new();
         (me, id).hash(&mut hasher);
-        (seen.current_leader == Some(*id), group.voter_ids().any(|voter| voter == *id), hasher.finish())
+        (raft_metrics.current_leader == Some(*id), group.voter_ids().any(|voter| voter == *id), hasher.finish())
     });
     relays
 }
@@ -60,7 +60,7 @@ impl Core {
             let is_small = self.published.state.view.borrow().members.len() <= MAX_LEARNERS;
             if is_small
                 && !self.is_relayed()
-                && self.leader_contact().max(Some(asked)).is_some_and(|at| at.elapsed() < SELDOM)
+                && self.leader_contact().max(Some(asked)).is_some_and(|at| at.elapsed() < SMALL_CLUSTER_RETRY_INTERVAL)
             {
                 continue;
             }
@@ -81,20 +81,22 @@ impl Core {
     /// Follows one relay after the other, each until it fails.
     async fn follow_any(&self) {
         let mut relays = self.relays().into_iter();
-        while let Some(relay) = relays.next().filter(|_| self.needs_relay()) {
+        while let Some(relay) = relays.next()
+            && self.needs_relay()
+        {
             // Both arms may be dropped: the next stream begins after what was applied.
             let ended = tokio::select! {
                 ended = self.follow(relay, Purpose::Follow, None) => ended,
-                () = self.finds_better(relay) => Ok(()),
+                () = self.wait_for_better_relay(relay) => Ok(()),
             };
             self.dialer.close(relay, Purpose::Follow);
             match ended {
                 Ok(()) => return,
-                // The other relays purge their logs at about the same time.
+                // The entries were purged. The other relays purge at about the same time, so skip to the last one.
                 Err(status) if status.code() == Code::OutOfRange => {
                     relays = Vec::from_iter(relays.next_back()).into_iter()
                 }
-                Err(status) => self.dialer.note(relay, &status),
+                Err(status) => self.dialer.report_failure(relay, &status),
             }
         }
     }
@@ -104,10 +106,10 @@ impl Core {
         relays(self.identity.node_id.0, &self.engine_metrics(), &view)
     }
 
-    /// Returns once the preferred relay is another one than this, and works.
-    async fn finds_better(&self, relay: u64) {
+    /// Returns once a relay other than `relay` is the preferred one, and answers.
+    async fn wait_for_better_relay(&self, relay: u64) {
         loop {
-            sleep(REVIEW).await;
+            sleep(RELAY_REVIEW_INTERVAL).await;
             if let Some(first) = self.relays().first().filter(|first| **first != relay)
                 && self.follow(*first, Purpose::Follow, Some(0)).await.is_ok()
             {
@@ -124,7 +126,7 @@ impl Core {
             && let Some(leader) = self.leader()
             && let Err(status) = self.follow(leader, Purpose::Proposal, Some(version.0)).await
         {
-            self.dialer.note(leader, &status);
+            self.dialer.report_failure(leader, &status);
         }
     }
 

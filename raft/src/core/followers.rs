@@ -1,4 +1,4 @@
-//! Followers that are of no use to the leader: they do not answer, or they store no entries. One whose disk hangs still
+//! Detects unresponsive followers: those that do not answer, or store no entries. A follower whose disk hangs still
 //! answers heartbeats.
 
 use std::collections::BTreeMap;
@@ -23,12 +23,13 @@ struct Observation {
     /// Index of the leader's last entry.
     wanted: u64,
     answers: bool,
-    /// How long it has been of no use.
+    /// How long the follower has been unresponsive.
     silence: Duration,
 }
 
 impl Observation {
-    /// Adds the silence of the observation before this one, unless it has ended.
+    /// Returns this observation with its `silence` continued from the `earlier` one, or reset if the follower has
+    /// recovered.
     fn after(self, earlier: Observation) -> Observation {
         let is_stuck = self.stored == earlier.stored && self.stored < earlier.wanted;
         let silence = if is_stuck || !self.answers { earlier.silence + TICK } else { Duration::ZERO };
@@ -42,17 +43,17 @@ impl Followers {
     }
 
     /// Observes all followers. One that has not answered for `timeout` is silent.
-    pub(super) fn tick(&self, seen: &Metrics, timeout: Duration) {
+    pub(super) fn tick(&self, raft_metrics: &Metrics, timeout: Duration) {
         let mut observations = self.lock();
         let earlier = std::mem::take(&mut *observations);
-        for (id, matched) in seen.replication.iter().flatten() {
-            if *id == seen.id {
+        for (id, matched) in raft_metrics.replication.iter().flatten() {
+            if *id == raft_metrics.id {
                 continue;
             }
-            let answered = seen.heartbeat.as_ref().and_then(|all| all.get(id)?.as_ref());
+            let answered = raft_metrics.heartbeat.as_ref().and_then(|all| all.get(id)?.as_ref());
             let observation = Observation {
                 stored: matched.as_ref().map_or(0, |entry| entry.index()),
-                wanted: seen.last_log_index.unwrap_or(0),
+                wanted: raft_metrics.last_log_index.unwrap_or(0),
                 answers: answered.is_some_and(|at| at.into_inner().elapsed() <= timeout),
                 silence: Duration::ZERO,
             };
@@ -60,7 +61,7 @@ impl Followers {
         }
     }
 
-    /// How long a follower has been of no use.
+    /// How long a follower has been unresponsive.
     pub(crate) fn silence(&self, id: u64) -> Duration {
         self.lock().get(&id).map_or(Duration::ZERO, |observation| observation.silence)
     }

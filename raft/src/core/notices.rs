@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use tokio::sync::watch;
 
-/// How long a notice counts. By then, the leader has acted on it, or sees for itself whether the member has caught up.
+/// How long a notice is valid. By then, the leader has acted on it, or can see whether the member has caught up.
 const VALIDITY: Duration = Duration::from_secs(4);
 
 /// When each member has last sent a notice of one kind.
@@ -19,12 +19,12 @@ impl Notices {
         });
     }
 
-    /// Those whose notice still counts.
+    /// Returns the members whose notice is still valid.
     pub(crate) fn current(&self) -> BTreeSet<u64> {
         self.0.borrow().iter().filter(|(_, at)| at.elapsed() < VALIDITY).map(|(id, _)| *id).collect()
     }
 
-    /// Changes with each notice.
+    /// Returns a receiver that is woken by each notice.
     pub(crate) fn subscribe(&self) -> watch::Receiver<BTreeMap<u64, Instant>> {
         self.0.subscribe()
     }

@@ -10,7 +10,7 @@ use futures_util::stream::FuturesUnordered;
 use openraft::ReadPolicy;
 use openraft::errors::{LinearizableReadError, RaftError};
 
-use super::{Core, not_leading};
+use super::{Core, not_leader_message};
 use crate::transport::Purpose;
 use crate::transport::proto::{ReadIndexReply, read_index_reply};
 
@@ -23,11 +23,13 @@ impl Core {
         let asked = self.raft.get_read_linearizer(ReadPolicy::ReadIndex);
         match self.wait_with_leader(READ_TIMEOUT, asked).await {
             Some(Ok(linearizer)) => Ok(linearizer.read_log_id().index()),
-            // The engine's own texts list its data structures.
+            // The engine's own error messages dump its data structures, so they are replaced.
             Some(Err(RaftError::APIError(LinearizableReadError::QuorumNotEnough(_)))) => {
                 Err("the leader cannot reach a majority of the voters".into())
             }
-            Some(Err(RaftError::APIError(LinearizableReadError::ForwardToLeader(to)))) => Err(not_leading(to.reason)),
+            Some(Err(RaftError::APIError(LinearizableReadError::ForwardToLeader(to)))) => {
+                Err(not_leader_message(to.reason))
+            }
             Some(Err(RaftError::Fatal(fatal))) => Err(fatal.to_string()),
             None => Err("no quorum responded in time".into()),
         }
@@ -47,7 +49,7 @@ impl Core {
         if leader == self.identity.node_id.0 {
             return self.read_index().await;
         }
-        self.while_leads(leader, limit, self.read_index_of(leader)).await?
+        self.call_while_leader(leader, limit, self.read_index_of(leader)).await?
     }
 
     /// Waits until another voter leads, and returns it. The voters are asked, because a new leader cannot announce itself to
@@ -86,25 +88,26 @@ impl Core {
         self.record_contact(false);
     }
 
-    /// After a silence, it is unknown how much this member has missed.
+    /// Records contact with a leader. After a period without contact, the read index for catching up is reset.
     pub(super) fn record_contact(&self, is_relayed: bool) {
         let mut contact = self.leader_contact.lock().unwrap_or_else(PoisonError::into_inner);
         self.is_relayed.store(is_relayed, Ordering::Relaxed);
         if contact.is_none_or(|at| at.elapsed() > self.election_max) {
-            self.missed.send_replace(None);
+            self.catch_up_index.send_replace(None);
         }
         *contact = Some(Instant::now());
     }
 
-    /// Gets the read index after each silence. The commit index in the leader's messages can be old: they wait in its
-    /// backoff, and in the buffers of a link that was cut. Runs until it is dropped.
-    pub(super) async fn track_missed(&self) {
-        let mut silences = self.missed.subscribe();
+    /// Gets the read index after each period without leader contact. The commit index in the leader's messages cannot
+    /// be used: they may have been delayed by its backoff, or in the buffers of a broken link. Runs until it is
+    /// dropped.
+    pub(super) async fn track_catch_up_index(&self) {
+        let mut silences = self.catch_up_index.subscribe();
         while silences.wait_for(Option::is_none).await.is_ok() {
             match self.ask_read_index(READ_TIMEOUT).await {
-                Ok(index) => self.missed.send_modify(|missed| {
-                    // The answer may be from before a further silence.
-                    *missed = matches!(silences.has_changed(), Ok(false)).then_some(Version(index));
+                Ok(index) => self.catch_up_index.send_modify(|catch_up_index| {
+                    // Discard the answer if contact was lost again since the request.
+                    *catch_up_index = matches!(silences.has_changed(), Ok(false)).then_some(Version(index));
                 }),
                 Err(_) if self.leader_is_silent() => drop(silences.changed().await),
                 Err(_) => drop(tokio::time::timeout(self.election_max / 4, silences.changed()).await),
@@ -115,7 +118,7 @@ impl Core {
     /// Whether this follower is still missing changes from the period without leader contact. Heartbeats arrive before
     /// them.
     pub(super) fn is_catching_up(&self) -> bool {
-        let missed = *self.missed.borrow();
-        missed.is_none_or(|missed| *self.published.state.applied.borrow() < missed)
+        let catch_up_index = *self.catch_up_index.borrow();
+        catch_up_index.is_none_or(|catch_up_index| *self.published.state.applied.borrow() < catch_up_index)
     }
 }

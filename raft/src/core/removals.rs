@@ -3,8 +3,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
-/// Members whose removal was requested from this leader, and when. Locked while the group is changed, and from the
-/// check for a vote until the removal is in the log: no member can gain a vote in between.
+/// Members whose removal was requested from this leader, and when. The lock around this is held during membership
+/// changes, and from the check that the member has no vote until its removal is in the log, so that it cannot regain
+/// one.
 #[derive(Debug, Default)]
 pub(crate) struct PendingRemovals(BTreeMap<u64, Instant>);
 
@@ -17,7 +18,7 @@ impl PendingRemovals {
         self.0.insert(id, Instant::now());
     }
 
-    /// Those whose request is still valid.
+    /// Returns the members whose removal request is still valid.
     pub(crate) fn current(&self) -> BTreeSet<u64> {
         self.0.iter().filter(|(_, asked)| asked.elapsed() < REMOVAL_VALIDITY).map(|(id, _)| *id).collect()
     }

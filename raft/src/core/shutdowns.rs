@@ -1,5 +1,5 @@
-//! Members that are shutting down. Each notifies all voters, as any of them may lead next, and does not wait for what
-//! follows: the leader gives its vote to a learner (see [`crate::membership`]).
+//! Shutdown notices. A member that shuts down notifies all voters, as any of them may lead next. The leader then gives
+//! its vote to a learner (see [`crate::membership`]); the member does not wait for that.
 
 use std::time::Duration;
 
@@ -15,12 +15,12 @@ const TIMEOUT: Duration = Duration::from_millis(500);
 impl Core {
     /// Notifies the other voters that this member shuts down, if it is in a group that has a learner.
     pub(crate) async fn announce_shutdown(&self) {
-        let seen = self.engine_metrics();
-        let membership = seen.membership_config.membership();
-        if membership.non_write_voter_ids().next().is_none() || !self.in_group(seen.id) {
+        let raft_metrics = self.engine_metrics();
+        let membership = raft_metrics.membership_config.membership();
+        if membership.non_write_voter_ids().next().is_none() || !self.in_group(raft_metrics.id) {
             return;
         }
-        let others: Vec<u64> = membership.voter_ids().filter(|id| *id != seen.id).collect();
+        let others: Vec<u64> = membership.voter_ids().filter(|id| *id != raft_metrics.id).collect();
         let calls = others.into_iter().map(|id| async move {
             let mut client = self.dialer.client(id, &self.address(id), Purpose::Heartbeat)?;
             client.depart(self.dialer.message(id, Bytes::new())).await

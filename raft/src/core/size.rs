@@ -10,8 +10,8 @@ use super::Core;
 use crate::Options;
 use crate::types::Request;
 
-const CHECK: Duration = Duration::from_millis(200);
-const RETRY: Duration = Duration::from_secs(10);
+const CHECK_INTERVAL: Duration = Duration::from_millis(200);
+const RETRY_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Limits of the log in this member's memory; on disk it takes about as much.
 #[derive(Debug)]
@@ -19,10 +19,10 @@ pub(super) struct Limits {
     /// A snapshot is due after this number of entries, or when they have this many bytes.
     entries: u64,
     bytes: u64,
-    /// Bytes of entries that stay behind a snapshot.
-    keep: u64,
+    /// Bytes of entries that are kept after a snapshot covers them, for members that lag.
+    keep_bytes: u64,
     /// Beyond this number of bytes, commands are refused.
-    most: u64,
+    max_bytes: u64,
 }
 
 impl Limits {
@@ -30,8 +30,8 @@ impl Limits {
         Limits {
             entries: options.snapshot_every,
             bytes: options.snapshot_bytes,
-            keep: options.keep_bytes,
-            most: options.snapshot_bytes * 4,
+            keep_bytes: options.keep_bytes,
+            max_bytes: options.snapshot_bytes * 4,
         }
     }
 }
@@ -46,14 +46,14 @@ pub(crate) enum Refusal {
 impl Core {
     /// Writes a snapshot whenever one is due, and has the engine purge the entries that it covers.
     pub(crate) async fn write_snapshots(self: Arc<Self>) -> Result<(), BoxError> {
-        let mut wait = CHECK;
+        let mut wait = CHECK_INTERVAL;
         loop {
             // Both arms are cancel-safe.
             tokio::select! {
                 () = self.stopping.cancelled() => return Ok(()),
                 () = tokio::time::sleep(wait) => {}
             }
-            wait = CHECK;
+            wait = CHECK_INTERVAL;
             self.purge_large_entries().await?;
             if !self.snapshot_is_due() {
                 continue;
@@ -62,7 +62,7 @@ impl Core {
                 Ok(()) => self.raft.trigger().snapshot().await?,
                 Err(error) => {
                     warn!(%error, "cannot write a snapshot; the log keeps growing");
-                    wait = RETRY;
+                    wait = RETRY_INTERVAL;
                 }
             }
         }
@@ -74,10 +74,10 @@ impl Core {
         behind >= self.limits.entries || behind > 0 && bytes() >= self.limits.bytes
     }
 
-    /// The engine keeps a number of entries behind a snapshot, whatever their size.
+    /// Purges entries beyond the limit in bytes. The engine itself keeps a fixed number of them, whatever their size.
     async fn purge_large_entries(&self) -> Result<(), BoxError> {
         let purged = self.log.purged().map_or(0, |id| id.index());
-        let last = self.log.last_beyond(self.limits.keep).unwrap_or(0).min(self.snapshots.saved());
+        let last = self.log.last_beyond(self.limits.keep_bytes).unwrap_or(0).min(self.snapshots.saved());
         if last > purged {
             self.raft.trigger().purge_log(last).await?;
         }
@@ -88,7 +88,7 @@ impl Core {
     /// the way out of a full disk.
     pub(crate) fn admit(&self, request: &Request) -> Result<(), Refusal> {
         let refusal = match self.log.admit() {
-            Ok(()) if self.log.bytes() <= self.limits.most => return Ok(()),
+            Ok(()) if self.log.bytes() <= self.limits.max_bytes => return Ok(()),
             Ok(()) => Refusal::Backlog,
             Err(why) => Refusal::NoSpace(why),
         };

@@ -1,8 +1,8 @@
-//! A leader that cannot work gives up its lead.
+//! Makes a stalled leader resign.
 //!
 //! The engine has a thread of its own, and keeps sending heartbeats while the disk hangs or all other threads of the
 //! program are blocked. Nobody would start an election then, although this leader grants no leases, and all members would
-//! stop their guests. So this watch runs on the engine's thread.
+//! stop their guests. So this watchdog runs on the engine's thread.
 //!
 //! It counts its own ticks instead of reading a clock: a pause of the whole program is no stall.
 
@@ -16,24 +16,25 @@ use tracing::warn;
 use super::Core;
 use super::followers::TICK;
 
-/// A stall may take this part of a lease: members stop their guests after two thirds, and the next leader needs a moment.
-const PARTS_OF_LEASE: u32 = 5;
+/// A stall may last the lease divided by this. Members stop their guests after two thirds of a lease, and the next
+/// leader needs time to take over.
+const LEASE_DIVISOR: u32 = 5;
 const SHORTEST_LIMIT: Duration = Duration::from_millis(1500);
 const LONGEST_LIMIT: Duration = Duration::from_secs(4);
 
-/// Returns how long a leader may stall. An operator who allows it a longer silence expects hosts that are this slow.
+/// Returns how long a leader may stall: at least the election timeout, which an operator raises for slow hosts.
 fn stall_limit(lease: Duration, election_max: Duration) -> Duration {
-    (lease / PARTS_OF_LEASE).clamp(SHORTEST_LIMIT, LONGEST_LIMIT).max(election_max)
+    (lease / LEASE_DIVISOR).clamp(SHORTEST_LIMIT, LONGEST_LIMIT).max(election_max)
 }
 
 /// Measures how long a counter has stood still while it should have advanced.
 #[derive(Debug, Default)]
-struct Standstill {
+struct StallTimer {
     count: u64,
     duration: Duration,
 }
 
-impl Standstill {
+impl StallTimer {
     fn tick(&mut self, count: u64, is_due: bool) -> Duration {
         self.duration = if is_due && count == self.count { self.duration + TICK } else { Duration::ZERO };
         self.count = count;
@@ -42,7 +43,7 @@ impl Standstill {
 }
 
 impl Core {
-    /// Shows that the runtime of the caller works. Runs until it is dropped.
+    /// Advances `pulses`, which shows that the calling runtime is not blocked. Runs until it is dropped.
     pub(super) async fn pulse(&self) {
         loop {
             sleep(TICK).await;
@@ -52,8 +53,8 @@ impl Core {
 
     /// Watches this member and, while it leads, its followers. Runs until it is dropped.
     pub(super) async fn watch_stalls(&self) {
-        let mut workers = Standstill::default();
-        let mut disk = Standstill::default();
+        let mut workers = StallTimer::default();
+        let mut disk = StallTimer::default();
         let mut has_resigned = false;
         loop {
             sleep(TICK).await;
@@ -88,9 +89,9 @@ impl Core {
 
     /// Whether the other voters are a majority. Otherwise a stalled leader is better than none.
     fn others_can_elect(&self) -> bool {
-        let seen = self.engine_metrics();
-        let voters = || seen.membership_config.membership().voter_ids();
-        voters().filter(|id| *id != seen.id && self.caught_up(*id)).count() * 2 > voters().count()
+        let raft_metrics = self.engine_metrics();
+        let voters = || raft_metrics.membership_config.membership().voter_ids();
+        voters().filter(|id| *id != raft_metrics.id && self.caught_up(*id)).count() * 2 > voters().count()
     }
 }
 

@@ -20,7 +20,7 @@ impl Core {
         let watcher = Arc::clone(self);
         let candidate = Arc::clone(self);
         let follower = Arc::clone(self);
-        let _missed = basalt_runtime::spawn("raft-missed", async move { follower.track_missed().await });
+        let _missed = basalt_runtime::spawn("raft-missed", async move { follower.track_catch_up_index().await });
         let spare = Arc::clone(self);
         let _follow = basalt_runtime::spawn("raft-follow", async move { spare.follow_relays().await });
         let pulsing = Arc::clone(self);
@@ -34,7 +34,7 @@ impl Core {
     }
 
     async fn follow_engine(&self) -> Option<String> {
-        // When the other members stop answering, no value changes, only time passes.
+        // A timer is needed, because the engine's metrics do not change when the other members stop answering.
         let mut tick = tokio::time::interval(self.election_max / 2);
         tick.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
         let mut stopping = pin!(self.stopping.cancelled());
@@ -44,14 +44,14 @@ impl Core {
         loop {
             {
                 // Borrowed rather than cloned: it changes several times per command, and is not small.
-                let seen = changes.borrow_and_update();
-                if let Err(fatal) = &seen.running_state {
+                let raft_metrics = changes.borrow_and_update();
+                if let Err(fatal) = &raft_metrics.running_state {
                     let why = self.log.broken().unwrap_or_else(|| fatal.to_string());
                     return (!self.stopping.is_cancelled()).then_some(why);
                 }
-                self.publish(&seen);
-                if group.as_ref().is_none_or(|group| !Arc::ptr_eq(group, &seen.membership_config)) {
-                    self.publish_group(group.insert(Arc::clone(&seen.membership_config)));
+                self.publish(&raft_metrics);
+                if group.as_ref().is_none_or(|group| !Arc::ptr_eq(group, &raft_metrics.membership_config)) {
+                    self.publish_group(group.insert(Arc::clone(&raft_metrics.membership_config)));
                 }
             }
             settings.mark_unchanged();
@@ -71,16 +71,19 @@ impl Core {
         }
     }
 
-    fn publish(&self, seen: &crate::types::Metrics) {
-        let leads = seen.state.is_leader();
-        let own_term = seen.last_applied.as_ref().is_some_and(|id| id.committed_leader_id().term == seen.current_term);
-        // A leader that was frozen or partitioned considers itself the leader until notified otherwise; its quorum does
-        // not.
-        let backed = quorum_age(seen).is_some_and(|age| age <= self.election_max);
+    fn publish(&self, raft_metrics: &crate::types::Metrics) {
+        let leads = raft_metrics.state.is_leader();
+        let own_term = raft_metrics
+            .last_applied
+            .as_ref()
+            .is_some_and(|id| id.committed_leader_id().term == raft_metrics.current_term);
+        // A leader that was frozen or partitioned still considers itself the leader, so check when its quorum last
+        // answered.
+        let has_quorum = quorum_age(raft_metrics).is_some_and(|age| age <= self.election_max);
         let now = Leadership {
-            leader: seen.current_leader.map(NodeId),
-            term: seen.current_term,
-            mine: leads && own_term && backed,
+            leader: raft_metrics.current_leader.map(NodeId),
+            term: raft_metrics.current_term,
+            mine: leads && own_term && has_quorum,
         };
         let changed = self.published.leadership.send_if_modified(|before| {
             let changed = *before != now;
@@ -92,13 +95,17 @@ impl Core {
             changed
         });
         if changed {
-            self.metrics.leader.set(number(seen.current_leader.unwrap_or(0)));
+            self.metrics.leader.set(number(raft_metrics.current_leader.unwrap_or(0)));
             self.metrics.is_leader.set(i64::from(now.mine));
         }
-        let relayable = seen.last_applied.filter(|_| seen.vote.is_committed()).map(|last| (seen.vote, last));
+        let relayable = if raft_metrics.vote.is_committed() {
+            raft_metrics.last_applied.map(|last| (raft_metrics.vote, last))
+        } else {
+            None
+        };
         self.relayable.send_if_modified(|before| std::mem::replace(before, relayable) != relayable);
-        self.metrics.term.set(number(seen.current_term));
-        self.metrics.last_log_index.set(number(seen.last_log_index.unwrap_or(0)));
+        self.metrics.term.set(number(raft_metrics.current_term));
+        self.metrics.last_log_index.set(number(raft_metrics.last_log_index.unwrap_or(0)));
     }
 
     fn publish_group(&self, group: &StoredMembership) {
@@ -122,33 +129,39 @@ impl Core {
 
     pub(crate) fn standing(&self, options: &Options, applied: Version) -> Standing {
         let metrics = self.raft.metrics();
-        let seen = metrics.borrow_watched();
-        // During a change of voters two sets must agree: a member that is not in both does not count yet, or no longer.
-        let membership = seen.committed_membership_config.membership();
+        let raft_metrics = metrics.borrow_watched();
+        // During a membership change (joint consensus) there are two sets of voters. Only members of both count as
+        // voters.
+        let membership = raft_metrics.committed_membership_config.membership();
         let sets = membership.get_joint_config();
         let votes = |id: &u64| !sets.is_empty() && sets.iter().all(|set| set.contains(id));
         let (voters, learners): (Vec<u64>, Vec<u64>) = membership.nodes().map(|(id, _)| *id).partition(votes);
-        let last_contact =
-            if seen.state.is_leader() { quorum_age(&seen) } else { self.leader_contact().map(|at| at.elapsed()) };
+        let last_contact = if raft_metrics.state.is_leader() {
+            quorum_age(&raft_metrics)
+        } else {
+            self.leader_contact().map(|at| at.elapsed())
+        };
         let silent = last_contact.is_none_or(|age| age > options.election_max);
         Standing {
             me: self.identity.node_id,
-            leader: seen.current_leader.map(NodeId),
-            term: seen.current_term,
+            leader: raft_metrics.current_leader.map(NodeId),
+            term: raft_metrics.current_term,
             voters: voters.into_iter().map(NodeId).collect(),
             learners: learners.into_iter().map(NodeId).collect(),
             last_contact,
-            stale: seen.current_leader.is_none() || silent || !seen.state.is_leader() && self.is_catching_up(),
-            last_log: seen.last_log_index.unwrap_or(0),
+            stale: raft_metrics.current_leader.is_none()
+                || silent
+                || !raft_metrics.state.is_leader() && self.is_catching_up(),
+            last_log: raft_metrics.last_log_index.unwrap_or(0),
             applied,
         }
     }
 }
 
 /// On a leader: time since a quorum, itself included, last answered.
-fn quorum_age(seen: &crate::types::Metrics) -> Option<Duration> {
-    let alone = seen.membership_config.membership().voter_ids().eq([seen.id]);
-    if alone { Some(Duration::ZERO) } else { seen.last_quorum_acked.map(|at| at.into_inner().elapsed()) }
+fn quorum_age(raft_metrics: &crate::types::Metrics) -> Option<Duration> {
+    let alone = raft_metrics.membership_config.membership().voter_ids().eq([raft_metrics.id]);
+    if alone { Some(Duration::ZERO) } else { raft_metrics.last_quorum_acked.map(|at| at.into_inner().elapsed()) }
 }
 
 fn number(n: u64) -> i64 {

@@ -10,7 +10,8 @@ use tokio::runtime::{Builder, Handle};
 use tokio::sync::oneshot;
 use tracing::debug;
 
-/// Ahead of the agent's other threads and its host commands: the other members replace a leader that cannot get a processor.
+/// The nice value of the thread. It runs ahead of the agent's other threads and its host commands, because the other
+/// members replace a leader that gets no CPU time.
 const NICE: i32 = -10;
 
 /// A runtime on a thread of its own. Dropping this ends the thread and its tasks.

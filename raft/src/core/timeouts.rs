@@ -8,11 +8,11 @@ use tokio::time::{Instant, timeout};
 
 use super::Core;
 
-/// Longest wait, even with that contact. The API gives up on a proposal a little later.
+/// Longest wait, even with leader contact. The API gives up on a proposal a little later.
 const LONGEST_WAIT: Duration = Duration::from_secs(15);
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
-/// A time limit that is put off while there is a working leader.
+/// A time limit that is extended while there is a working leader.
 #[derive(Debug)]
 pub(crate) struct ContactTimeout {
     limit: Duration,

@@ -36,7 +36,7 @@ impl RaftCluster {
 
     /// Handles a core whose engine has stopped by itself.
     async fn core_failed(&self, core: &Arc<Core>, why: String) {
-        let _one = self.changing.lock().await;
+        let _lock = self.changing.lock().await;
         let current = matches!(&*self.state(), State::Running(running) if Arc::ptr_eq(running, core));
         if current {
             error!(why, "this member no longer participates in the Raft group");
@@ -57,7 +57,7 @@ impl RaftCluster {
                 () = stopping.cancelled() => return,
                 () = tokio::time::sleep(Duration::from_secs(1)) => {}
             }
-            let _one = self.changing.lock().await;
+            let _lock = self.changing.lock().await;
             let identity = match &*self.state() {
                 State::Stopped(identity, _) => NodeIdentity::clone(identity),
                 State::Fresh | State::Running(_) => return,

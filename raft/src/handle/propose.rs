@@ -3,7 +3,7 @@
 //! A failed proposal must indicate whether it may have taken effect. While it is certain that no log contains it (no
 //! leader, no connection, refused), it is retried until `leader_wait`. If the leader's answer is lost, this member looks
 //! for the proposal in the entries that it applies ([`crate::store::proposals`]), and resends it only once it cannot be
-//! committed any more. If they do not tell in time, or below level 11, it ends with `Unknown`. No time limit runs while
+//! committed any more. If that search times out, or below level 11, it ends with `Unknown`. No time limit runs while
 //! the leader is merely slow: see [`ContactTimeout`].
 
 use std::error::Error as _;
@@ -17,9 +17,9 @@ use tokio::time::timeout;
 use tonic::{Code, Status};
 
 use super::RaftCluster;
-use crate::core::{ContactTimeout, Core, Refusal, not_leading};
+use crate::core::{ContactTimeout, Core, Refusal, not_leader_message};
 use crate::store::log::MAX_COMMAND;
-use crate::store::proposals::Fate;
+use crate::store::proposals::ProposalOutcome;
 use crate::transport::Purpose;
 use crate::transport::proto::{NotLeader, ProposeReply, ProposeRequest, propose_reply};
 use crate::types::{LeaderId, Outcome, ProposalId, Request};
@@ -35,9 +35,9 @@ pub(super) enum Attempt {
 }
 
 /// Delay between attempts, unless the leader changes first.
-pub(super) const PAUSE: Duration = Duration::from_millis(50);
+pub(super) const RETRY_INTERVAL: Duration = Duration::from_millis(50);
 /// How much longer a caller waits for the leader's answer than the leader itself.
-const GRACE: Duration = Duration::from_millis(200);
+const FORWARD_GRACE_PERIOD: Duration = Duration::from_millis(200);
 
 impl RaftCluster {
     pub(super) async fn propose_command(&self, command: Command) -> Result<Applied, ProposeError> {
@@ -65,10 +65,10 @@ impl RaftCluster {
         loop {
             leadership.mark_unchanged();
             let core = self.core()?;
-            too_new(&self.current(), level)?;
+            check_feature_level(&self.current(), level)?;
             let why = match self.attempt(&core, &request, level).await {
                 Attempt::Answered(index, answer) => {
-                    self.applied(&core, Version(index)).await.map_err(ProposeError::Unknown)?;
+                    self.wait_until_applied(&core, Version(index)).await.map_err(ProposeError::Unknown)?;
                     return answer.map(|()| Applied { version: Version(index) }).map_err(ProposeError::Rejected);
                 }
                 Attempt::Storage(why) => return Err(ProposeError::Storage(why)),
@@ -79,7 +79,7 @@ impl RaftCluster {
                 return Err(ProposeError::NoLeader(why));
             }
             // A timeout is the normal case; the sender lives in self.
-            let _ = timeout(PAUSE, leadership.changed()).await;
+            let _ = timeout(RETRY_INTERVAL, leadership.changed()).await;
         }
     }
 
@@ -93,10 +93,10 @@ impl RaftCluster {
         };
         let Attempt::Unknown(why) = attempt else { return attempt };
         let Some(mut search) = search else { return Attempt::Unknown(why) };
-        let fate = core.wait_with_leader(self.options.leader_wait, search.fate());
-        match core.stopping.run_until_cancelled(fate).await.flatten().flatten() {
-            Some(Fate::Applied(index, answer)) => Attempt::Answered(index, answer),
-            Some(Fate::Lost) => Attempt::NotExecuted("the leader has changed".into()),
+        let outcome = core.wait_with_leader(self.options.leader_wait, search.outcome());
+        match core.stopping.run_until_cancelled(outcome).await.flatten().flatten() {
+            Some(ProposalOutcome::Applied(index, answer)) => Attempt::Answered(index, answer),
+            Some(ProposalOutcome::Lost) => Attempt::NotExecuted("the leader has changed".into()),
             None => Attempt::Unknown(why),
         }
     }
@@ -110,7 +110,7 @@ impl RaftCluster {
                 return Attempt::NotExecuted("too many changes are waiting for a snapshot or a majority".into());
             }
         }
-        let _without_vote = match self.without_vote(core, &request).await {
+        let _without_vote = match self.demote_removed_member(core, &request).await {
             Ok(guard) => guard,
             Err(attempt) => return attempt,
         };
@@ -124,7 +124,7 @@ impl RaftCluster {
                 Outcome(None) => Attempt::Unknown("the engine returned a response for a different entry type".into()),
             },
             Err(RaftError::APIError(error)) => match error {
-                ClientWriteError::ForwardToLeader(to) => Attempt::NotExecuted(not_leading(to.reason)),
+                ClientWriteError::ForwardToLeader(to) => Attempt::NotExecuted(not_leader_message(to.reason)),
                 ClientWriteError::LogEntryDiscarded(_) => Attempt::Unknown("the leader changed in the meantime".into()),
                 ClientWriteError::ChangeMembershipError(e) => Attempt::NotExecuted(e.to_string()),
                 ClientWriteError::PreconditionFailed(e) => Attempt::NotExecuted(e.to_string()),
@@ -148,10 +148,10 @@ impl RaftCluster {
             term: Some(leader_id.term),
         };
         let call = async move { client.propose(message).await };
-        match core.while_leads(leader, self.options.commit_wait + GRACE, call).await {
+        match core.call_while_leader(leader, self.options.commit_wait + FORWARD_GRACE_PERIOD, call).await {
             Ok(Ok(reply)) => from_reply(reply.into_inner()),
             Ok(Err(status)) => {
-                core.dialer.note(leader, &status);
+                core.dialer.report_failure(leader, &status);
                 from_status(leader, &status)
             }
             Err(why) => Attempt::Unknown(why),
@@ -159,7 +159,7 @@ impl RaftCluster {
     }
 
     /// Waits until this member has applied `version`.
-    async fn applied(&self, core: &Core, version: Version) -> Result<StateView, String> {
+    async fn wait_until_applied(&self, core: &Core, version: Version) -> Result<StateView, String> {
         let mut applied = self.published.state.applied.subscribe();
         let fetch = async {
             // Boxed: it is large, and only spare members use it.
@@ -182,14 +182,14 @@ impl RaftCluster {
     }
 
     /// Answers a proposal forwarded by another member.
-    pub(crate) async fn propose_for(&self, core: &Core, asked: ProposeRequest) -> Result<ProposeReply, Status> {
+    pub(crate) async fn propose_for(&self, core: &Core, proposal: ProposeRequest) -> Result<ProposeReply, Status> {
         use propose_reply::Outcome as Answer;
         let leader = core.leader_id();
-        let attempt = match (too_new(&self.current(), asked.feature_level), leader) {
+        let attempt = match (check_feature_level(&self.current(), proposal.feature_level), leader) {
             (Err(rejected), _) => Attempt::Answered(0, Err(rejected)),
             (Ok(()), Some(leader)) if leader.node_id == core.identity.node_id.0 => {
-                let addressed = LeaderId { term: asked.term.unwrap_or(leader.term), ..leader };
-                self.write(core, Request::from_wire(asked.command), addressed).await
+                let addressed = LeaderId { term: proposal.term.unwrap_or(leader.term), ..leader };
+                self.write(core, Request::from_wire(proposal.command), addressed).await
             }
             // One hop only: a member that does not lead says so, and the caller looks for the leader again.
             (Ok(()), _) => Attempt::NotExecuted("this member is not the leader".into()),
@@ -215,10 +215,10 @@ impl RaftCluster {
             leadership.mark_unchanged();
             let core = self.core().map_err(|refusal| ReadError(refusal.to_string()))?;
             match core.ask_read_index(self.options.commit_wait).await {
-                Ok(index) => return self.applied(&core, Version(index)).await.map_err(ReadError),
+                Ok(index) => return self.wait_until_applied(&core, Version(index)).await.map_err(ReadError),
                 Err(why) if time_limit.has_ended(core.expects_progress()) => return Err(ReadError(why)),
                 // A timeout is the normal case; the sender lives in self.
-                Err(_) => drop(timeout(PAUSE, leadership.changed()).await),
+                Err(_) => drop(timeout(RETRY_INTERVAL, leadership.changed()).await),
             }
         }
     }
@@ -230,7 +230,7 @@ fn too_large(size: usize) -> Rejected {
 }
 
 /// Refuses a command that some member would not understand, before it enters the log.
-fn too_new(view: &StateView, level: u32) -> Result<(), Rejected> {
+fn check_feature_level(view: &StateView, level: u32) -> Result<(), Rejected> {
     if view.initialised() && level > view.feature_level {
         Err(Rejected::FeatureLevel { needs: level, at: view.feature_level })
     } else {

@@ -10,7 +10,7 @@ use basalt_model::{Applied, ClusterState, Command, NodeId, ProposeError, Rejecte
 use tokio::sync::MutexGuard;
 
 use super::RaftCluster;
-use super::propose::{Attempt, PAUSE};
+use super::propose::{Attempt, RETRY_INTERVAL};
 use crate::core::{Core, PendingRemovals};
 use crate::membership;
 use crate::types::Request;
@@ -19,9 +19,9 @@ use crate::types::Request;
 /// forwarded the removal.
 const DEMOTE_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long a removal whose answer was lost is retried.
-const RETRY_FOR: Duration = Duration::from_secs(10);
+const RETRY_TIMEOUT: Duration = Duration::from_secs(10);
 /// Upper limit for the encoded size of a removal: longer commands need not be decoded.
-const MAX_REMOVAL: usize = 128;
+const MAX_REMOVAL_SIZE: usize = 128;
 
 /// The member that a command removes.
 pub(super) fn removed_by(command: &Command) -> Option<NodeId> {
@@ -30,7 +30,7 @@ pub(super) fn removed_by(command: &Command) -> Option<NodeId> {
 
 impl RaftCluster {
     pub(super) async fn propose_removal(&self, id: NodeId, command: Command) -> Result<Applied, ProposeError> {
-        let deadline = Instant::now() + RETRY_FOR;
+        let deadline = Instant::now() + RETRY_TIMEOUT;
         let mut sent_before = false;
         loop {
             let answer = self.propose_command(command.clone()).await;
@@ -43,7 +43,7 @@ impl RaftCluster {
                 Err(ProposeError::Rejected(Rejected::NotFound { .. })) if sent_before => return done(),
                 Err(ProposeError::Unknown(_)) if Instant::now() < deadline => {
                     sent_before = true;
-                    tokio::time::sleep(PAUSE).await;
+                    tokio::time::sleep(RETRY_INTERVAL).await;
                 }
                 Ok(_) | Err(_) => return answer,
             }
@@ -52,12 +52,12 @@ impl RaftCluster {
 
     /// On the leader: if `request` removes a member, waits until that member has lost its vote. It cannot regain it
     /// while the guard is held.
-    pub(super) async fn without_vote<'a>(
+    pub(super) async fn demote_removed_member<'a>(
         &self,
         core: &'a Core,
         request: &Request,
     ) -> Result<Option<MutexGuard<'a, PendingRemovals>>, Attempt> {
-        let command = if request.as_bytes().len() > MAX_REMOVAL { None } else { request.decode().ok() };
+        let command = if request.as_bytes().len() > MAX_REMOVAL_SIZE { None } else { request.decode().ok() };
         let Some((id, command)) = command.and_then(|command| Some((removed_by(&command)?, command))) else {
             return Ok(None);
         };
@@ -77,7 +77,7 @@ impl RaftCluster {
             if Instant::now() > deadline {
                 return Err(Attempt::Answered(0, Err(no_replacement(&view, id))));
             }
-            tokio::time::sleep(PAUSE).await;
+            tokio::time::sleep(RETRY_INTERVAL).await;
         }
     }
 }

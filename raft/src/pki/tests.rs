@@ -17,8 +17,9 @@ fn secrets() -> Secrets {
 fn identity(secrets: &Secrets, id: u64, days: (i64, i64)) -> NodeIdentity {
     let request = node_request(&name("a")).unwrap();
     let now = OffsetDateTime::now_utc();
-    let validity = (now + Duration::days(days.0), now + Duration::days(days.1));
-    let certificate = sign_node_for(secrets, &request.csr, (NodeId(id), &name("a")), validity).unwrap();
+    let from = now + Duration::days(days.0);
+    let until = now + Duration::days(days.1);
+    let certificate = sign_node_for(secrets, &request.csr, NodeId(id), &name("a"), from, until).unwrap();
     NodeIdentity {
         node_id: NodeId(id),
         cluster_id: uuid::Uuid::nil(),

@@ -25,7 +25,7 @@ use crate::transport::proto::{FrameReply, Message, Refusal, frame_reply::Outcome
 use crate::transport::{PeerCertificate, Progress, WINDOW, removed};
 
 /// How long the caller has to read its last answer.
-const LINGER: Duration = Duration::from_secs(2);
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(2);
 
 impl RaftCluster {
     /// Serves a connection of the cluster port whose handshake chose [`crate::tls::FRAMES`], until it ends or this member
@@ -61,7 +61,8 @@ async fn serve(service: Service, core: Arc<Core>, mut stream: TlsStream<TcpStrea
     Ok(())
 }
 
-/// Has the engine answer messages until it rejects one. An error is the answer to the first message that did not reach it.
+/// Passes messages to the engine and sends its answers, until it rejects one. The error is the refusal of the first
+/// message that was not passed on.
 async fn answer(
     service: &Service,
     core: &Core,
@@ -70,7 +71,7 @@ async fn answer(
 ) -> Result<(), Status> {
     let (requests, queue) = mpsc::channel(WINDOW);
     let mut answers = pin!(core.raft.stream_append(ReceiverStream::new(queue)));
-    // Replaced by the refusal, which ends the engine's answers after those that are due.
+    // A refusal replaces the sender. That closes the channel, so the engine's answers end after the outstanding ones.
     let mut requests = Ok(requests);
     loop {
         // Both arms are cancel-safe.
@@ -104,5 +105,5 @@ async fn close(mut frames: Frames, refusal: Option<Status>) {
         // If that fails, the caller sees the connection end.
         let _ = frames.queue(&FrameReply { outcome: Some(Outcome::Refused(refusal)) });
     }
-    let _ = timeout(LINGER, frames.close()).await;
+    let _ = timeout(CLOSE_TIMEOUT, frames.close()).await;
 }

@@ -14,22 +14,22 @@ use crate::transport::proto::{FollowReply, FollowRequest};
 use crate::types::{AppendRequest, LogId, Vote};
 
 /// Shortest interval between two messages to a member that is up to date: a message costs more than many entries.
-const INTERVAL: Duration = Duration::from_millis(20);
-/// The same for each member that this one serves, if that is longer, and its upper limit.
-const INTERVAL_EACH: Duration = Duration::from_micros(1500);
+const MIN_INTERVAL: Duration = Duration::from_millis(20);
+/// The interval grows by this much for each member that the relay serves, up to `MAX_INTERVAL`.
+const INTERVAL_PER_MEMBER: Duration = Duration::from_micros(1500);
 const MAX_INTERVAL: Duration = Duration::from_millis(200);
 
 /// The replies to one request. `admit` is asked before each of them, as the member may be removed meanwhile.
 pub(super) fn entries(
     core: Arc<Core>,
-    asked: FollowRequest,
+    follow_request: FollowRequest,
     admit: impl Fn() -> Result<(), Status> + Send + Sync,
 ) -> impl Stream<Item = Result<FollowReply, Status>> + Send {
-    let subscription = Subscription { relayable: core.relayable.subscribe(), core, asked, admit, due: None };
+    let subscription = Subscription { relayable: core.relayable.subscribe(), core, follow_request, admit, due: None };
     stream::unfold(Some(subscription), async |subscription| {
         let mut subscription = subscription?;
         let reply = subscription.next().await;
-        let until = subscription.asked.until;
+        let until = subscription.follow_request.until;
         let continues = reply.as_ref().is_ok_and(|reply| until.is_none_or(|until| reply.last < until));
         Some((reply, continues.then_some(subscription)))
     })
@@ -38,8 +38,8 @@ pub(super) fn entries(
 struct Subscription<F> {
     core: Arc<Core>,
     relayable: watch::Receiver<Option<(Vote, LogId)>>,
-    /// Its `after` advances with each reply.
-    asked: FollowRequest,
+    /// The member's request; its field `after` advances with each reply.
+    follow_request: FollowRequest,
     admit: F,
     /// When the last reply was sent, and when the next entries may be; `None` if a reply is due at once.
     due: Option<(Instant, Instant)>,
@@ -50,10 +50,10 @@ impl<F: Fn() -> Result<(), Status>> Subscription<F> {
         if let Some((sent, due)) = self.due {
             // A member counts its state as stale after an election timeout without a message.
             let heartbeat = sent + self.core.election_max * 2 / 5;
-            if self.asked.until.is_none() {
+            if self.follow_request.until.is_none() {
                 sleep_until(due.min(heartbeat)).await;
             }
-            let after = self.asked.after;
+            let after = self.follow_request.after;
             let more = self.relayable.wait_for(|now| now.is_some_and(|(_, last)| last.index() > after));
             let _ = timeout_at(heartbeat, more).await;
         }
@@ -62,11 +62,11 @@ impl<F: Fn() -> Result<(), Status>> Subscription<F> {
             // Read before the check, so that no entry after a member's removal is sent to it.
             let relayable = *self.relayable.borrow();
             self.check()?;
-            match relayable.filter(|_| self.core.is_current()) {
-                Some((vote, last)) => return self.reply(vote, last.index()),
-                // Otherwise all spare members would connect again during each election.
-                None if begun.elapsed() < self.core.election_max * 2 => sleep(INTERVAL).await,
-                None => return Err(Status::unavailable("this member has no contact with a leader")),
+            match relayable {
+                Some((vote, last)) if self.core.is_current() => return self.reply(vote, last.index()),
+                // Wait briefly for a leader: otherwise all spare members would reconnect during each election.
+                _ if begun.elapsed() < self.core.election_max * 2 => sleep(MIN_INTERVAL).await,
+                _ => return Err(Status::unavailable("this member has no contact with a leader")),
             }
         }
     }
@@ -75,11 +75,11 @@ impl<F: Fn() -> Result<(), Status>> Subscription<F> {
         (self.admit)()?;
         let why = if self.core.stopping.is_cancelled() {
             "this member is stopping"
-        } else if self.core.in_group(self.asked.from) {
-            // A voter would not notice that it has lost its leader.
+        } else if self.core.in_group(self.follow_request.from) {
+            // A voter that followed a relay would not notice that it has lost its leader.
             "the caller is in the group: the leader sends it the entries"
         } else if self.core.is_relayed() && self.core.leader() != Some(self.core.identity.node_id.0) {
-            // Members in a circle would confirm to each other a leader that is gone.
+            // Spare members that relayed to each other in a cycle would keep confirming a leader that is gone.
             "this member is a spare member itself"
         } else {
             return Ok(());
@@ -88,19 +88,22 @@ impl<F: Fn() -> Result<(), Status>> Subscription<F> {
     }
 
     fn reply(&mut self, vote: Vote, committed: u64) -> Result<FollowReply, Status> {
-        let Some((previous, entries)) = self.core.log.after(self.asked.after.min(committed), committed) else {
-            self.core.lagging.add(self.asked.from);
+        let Some((previous, entries)) = self.core.log.after(self.follow_request.after.min(committed), committed) else {
+            self.core.lagging.add(self.follow_request.from);
             return Err(Status::out_of_range("the entries were purged"));
         };
         let last = entries.last().map_or(previous, |entry| entry.log_id);
-        self.asked.after = self.asked.after.max(last.index());
+        self.follow_request.after = self.follow_request.after.max(last.index());
         let served = u32::try_from(self.core.relayable.receiver_count()).unwrap_or(u32::MAX);
-        // A heartbeat delays nothing.
-        let pause =
-            if entries.is_empty() { Duration::ZERO } else { (INTERVAL_EACH * served).clamp(INTERVAL, MAX_INTERVAL) };
+        // An empty heartbeat must not delay the next entries.
+        let pause = if entries.is_empty() {
+            Duration::ZERO
+        } else {
+            (INTERVAL_PER_MEMBER * served).clamp(MIN_INTERVAL, MAX_INTERVAL)
+        };
         let now = Instant::now();
         self.due = (last.index() == committed).then_some((now, now + pause));
         let request = AppendRequest { vote, prev_log_id: Some(previous), entries, leader_commit: Some(last) };
-        Ok(FollowReply { body: encode(&request)?, last: self.asked.after })
+        Ok(FollowReply { body: encode(&request)?, last: self.follow_request.after })
     }
 }

@@ -57,7 +57,7 @@ impl Content {
         self.entries.iter().rev().take_while(|e| e.log_id.index() > index).map(entry_bytes).sum()
     }
 
-    /// The last entry that must go so that the rest has at most `limit` bytes; `None` if all may stay.
+    /// The index of the last entry to purge so that at most `limit` bytes remain; `None` if none has to be purged.
     pub(super) fn last_beyond(&self, limit: u64) -> Option<u64> {
         let mut kept = 0;
         let beyond = self.entries.iter().rev().find(|entry| {
@@ -67,7 +67,7 @@ impl Content {
         beyond.map(|entry| entry.log_id.index())
     }
 
-    /// As many of these entries as go into one message.
+    /// Returns as many entries of `range` as fit into one message.
     pub(super) fn message(&self, range: Range<u64>) -> Vec<Entry> {
         let mut entries = self.range(&range);
         let mut bytes = 0;

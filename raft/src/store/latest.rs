@@ -10,16 +10,16 @@ use super::{replay, snapshot};
 use crate::Error;
 use crate::types::{SnapshotMeta, StoredMembership};
 
-/// A log looks damaged to a reader that its writer overtakes. Real damage is the same every time.
+/// Attempts to read the log. A concurrent write can make it look damaged, whereas real damage fails every attempt.
 const ATTEMPTS: u32 = 20;
-const PAUSE: Duration = Duration::from_millis(50);
+const RETRY_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Returns the snapshot with all later entries applied.
 pub(crate) fn read(dir: &Path) -> Result<(SnapshotMeta, ClusterState), Error> {
     for _ in 1..ATTEMPTS {
         match attempt(dir) {
             Ok(read) => return Ok(read),
-            Err(_) => std::thread::sleep(PAUSE),
+            Err(_) => std::thread::sleep(RETRY_INTERVAL),
         }
     }
     attempt(dir)
@@ -42,7 +42,7 @@ fn attempt(dir: &Path) -> Result<(SnapshotMeta, ClusterState), Error> {
             EntryPayload::Blank => {}
             EntryPayload::Normal(request) => {
                 let command = request.decode().map_err(|error| Error::damaged(dir, error.to_string()))?;
-                // A refusal is an answer, and the same on every member.
+                // A rejected command is a normal outcome, and the same on every member.
                 let _ = state.apply(&command);
             }
             EntryPayload::Membership(group) => {

@@ -138,7 +138,7 @@ impl Log {
         self.content().bytes_after(index)
     }
 
-    /// The last entry that must go so that the rest has at most `limit` bytes; `None` if all may stay.
+    /// The index of the last entry to purge so that at most `limit` bytes remain; `None` if none has to be purged.
     pub(crate) fn last_beyond(&self, limit: u64) -> Option<u64> {
         self.content().last_beyond(limit)
     }

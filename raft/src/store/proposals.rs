@@ -11,9 +11,9 @@ use tokio::sync::oneshot;
 
 use crate::types::{LeaderId, ProposalId};
 
-/// What the log says about a proposal.
+/// The outcome of a proposal, as found in the log.
 #[derive(Debug, PartialEq, Eq)]
-pub(crate) enum Fate {
+pub(crate) enum ProposalOutcome {
     /// It is in the log at this index, with the answer of apply.
     Applied(u64, Result<(), Rejected>),
     /// It is not in the log, and cannot enter it any more.
@@ -23,7 +23,7 @@ pub(crate) enum Fate {
 #[derive(Debug)]
 struct Waiter {
     leader: LeaderId,
-    fate: oneshot::Sender<Fate>,
+    outcome: oneshot::Sender<ProposalOutcome>,
 }
 
 /// The proposals of this member that are under way.
@@ -35,7 +35,7 @@ pub(crate) struct Proposals(Arc<Mutex<BTreeMap<ProposalId, Waiter>>>);
 pub(crate) struct Search<'a> {
     proposals: &'a Proposals,
     id: ProposalId,
-    fate: oneshot::Receiver<Fate>,
+    outcome: oneshot::Receiver<ProposalOutcome>,
 }
 
 impl Proposals {
@@ -46,22 +46,22 @@ impl Proposals {
     /// Begins to look for a proposal. Must be called before it is sent to `leader`.
     pub(crate) fn search(&self, id: ProposalId, leader: LeaderId) -> Search<'_> {
         let (sender, receiver) = oneshot::channel();
-        self.lock().insert(id, Waiter { leader, fate: sender });
-        Search { proposals: self, id, fate: receiver }
+        self.lock().insert(id, Waiter { leader, outcome: sender });
+        Search { proposals: self, id, outcome: receiver }
     }
 
     /// Records that a proposal of any member was applied.
     pub(super) fn applied(&self, id: ProposalId, index: u64, answer: &Result<Applied, Rejected>) {
         if let Some(waiter) = self.lock().remove(&id) {
-            // Its search may be ending right now.
-            let _ = waiter.fate.send(Fate::Applied(index, answer.clone().map(drop)));
+            // The receiver may just have been dropped.
+            let _ = waiter.outcome.send(ProposalOutcome::Applied(index, answer.clone().map(drop)));
         }
     }
 
     /// Records that the log was applied up to an entry of `leader`.
     pub(super) fn reached(&self, leader: LeaderId) {
         for (_, waiter) in self.lock().extract_if(.., |_, waiter| waiter.leader < leader) {
-            let _ = waiter.fate.send(Fate::Lost);
+            let _ = waiter.outcome.send(ProposalOutcome::Lost);
         }
     }
 
@@ -72,9 +72,9 @@ impl Proposals {
 }
 
 impl Search<'_> {
-    /// Waits until the log decides. Returns `None` if it cannot.
-    pub(crate) async fn fate(&mut self) -> Option<Fate> {
-        (&mut self.fate).await.ok()
+    /// Waits until the outcome is known. Returns `None` if a snapshot has replaced the entries that would show it.
+    pub(crate) async fn outcome(&mut self) -> Option<ProposalOutcome> {
+        (&mut self.outcome).await.ok()
     }
 }
 
@@ -101,14 +101,14 @@ mod tests {
         let mut skipped = proposals.search([3; 8], next);
 
         proposals.reached(former);
-        assert_eq!(lost.fate().now_or_never(), None, "its leader may still append it");
+        assert_eq!(lost.outcome().now_or_never(), None, "its leader may still append it");
         proposals.applied([1; 8], 7, &Ok(Applied { version: Version(7) }));
         proposals.reached(next);
-        assert_eq!(found.fate().now_or_never(), Some(Some(Fate::Applied(7, Ok(())))));
-        assert_eq!(lost.fate().now_or_never(), Some(Some(Fate::Lost)));
+        assert_eq!(found.outcome().now_or_never(), Some(Some(ProposalOutcome::Applied(7, Ok(())))));
+        assert_eq!(lost.outcome().now_or_never(), Some(Some(ProposalOutcome::Lost)));
 
         proposals.skipped();
         proposals.reached(LeaderId { term: 5, node_id: 1 });
-        assert_eq!(skipped.fate().now_or_never(), Some(None));
+        assert_eq!(skipped.outcome().now_or_never(), Some(None));
     }
 }

@@ -54,7 +54,7 @@ pub(crate) struct Writes {
 #[derive(Default)]
 struct State {
     ops: VecDeque<Op>,
-    /// Follows all of `ops`.
+    /// The newest committed index, which is written after all of `ops`.
     committed: Option<LogId>,
     /// The writer waits without a timer.
     asleep: bool,
@@ -79,7 +79,7 @@ impl Queue {
         Ok(())
     }
 
-    /// Runs a write, which [`Queue::writes`] shows meanwhile.
+    /// Runs `write`, and reports it as in progress through [`Queue::writes`].
     pub(crate) fn track<T>(&self, write: impl FnOnce() -> T) -> T {
         self.write_events.fetch_add(1, Ordering::Relaxed);
         let written = write();

@@ -65,7 +65,7 @@ struct Damage {
 }
 
 impl Damage {
-    /// An unknown group may have other members.
+    /// Whether `me` is known to be the only member. If the membership is unknown, there may be others.
     fn is_only_member(&self, me: NodeId) -> bool {
         self.group == BTreeSet::from([me.0])
     }
@@ -117,12 +117,12 @@ fn examine(dir: &Path) -> Result<Option<Damage>, Error> {
     for (number, next) in numbers.iter().zip(*first..) {
         let path = segment_path(dir, *number);
         let bytes = fs::read(&path).map_err(Error::io("read", &path))?;
-        let wrong = if *number == next {
+        let damage_found = if *number == next {
             scan.segment(&path, &bytes, numbers.last() == Some(number))?
         } else {
             Some((0, "a segment of the log is missing before this one".into()))
         };
-        if let Some((offset, what)) = wrong {
+        if let Some((offset, what)) = damage_found {
             return scan.damage(dir, *number, offset, what).map(Some);
         }
     }
@@ -155,7 +155,7 @@ impl Scan {
         if last && self.next_sequence.is_some_and(|next| segment::never_used(bytes, next)) {
             return Ok(None);
         }
-        let (found, wrong) = match segment::read(bytes, last) {
+        let (found, damage_found) = match segment::read(bytes, last) {
             Ok(read) => read,
             Err(segment::NEWER) => return Err(Error::damaged(path, segment::NEWER)),
             Err(what) => return Ok(Some((0, what.into()))),
@@ -168,7 +168,7 @@ impl Scan {
             entries(payload).for_each(|entry| self.update_group(&entry));
         }
         self.next_sequence = Some(found.next_sequence);
-        Ok(wrong.map(|what| (found.end, what)))
+        Ok(damage_found.map(|what| (found.end, what)))
     }
 
     fn update_group(&mut self, entry: &Entry) {
@@ -190,7 +190,7 @@ impl Scan {
         };
         let initialised = self.saved.is_some() || self.content.entries().iter().any(is_init);
         let last = self.saved.max(self.content.entries().back().map(|entry| entry.log_id));
-        last.filter(|_| initialised)
+        if initialised { last } else { None }
     }
 
     fn damage(mut self, dir: &Path, segment: u64, offset: usize, what: String) -> Result<Damage, Error> {

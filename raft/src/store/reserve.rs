@@ -11,7 +11,7 @@ use tracing::warn;
 const BTRFS: i64 = 0x9123_683E;
 const ZFS: i64 = 0x2FC1_2FC1;
 
-/// On btrfs, has files that are created in `dir` from now on written in place.
+/// On btrfs, disables copy-on-write for the files that are created in `dir` from now on.
 pub(super) fn write_in_place(dir: &Path) {
     let set = || -> io::Result<()> {
         let dir = File::open(dir)?;

@@ -15,8 +15,15 @@ use super::{recovery, snapshot};
 use crate::types::{LogId, SnapshotMeta, StoredMembership, Vote};
 use crate::{Error, history};
 
-/// Makes `me` the only voter of `state`, which is as of the given entry. The caller holds the directory's lock.
-pub(crate) fn alone(dir: &Path, me: NodeId, term: u64, index: u64, state: &ClusterState) -> Result<(), Error> {
+/// Makes `me` the only voter. `state` is the state at the entry with this `term` and `index`. The caller holds the
+/// directory's lock.
+pub(crate) fn make_only_voter(
+    dir: &Path,
+    me: NodeId,
+    term: u64,
+    index: u64,
+    state: &ClusterState,
+) -> Result<(), Error> {
     let log = replay(dir)?;
     let term = log.content.hard_state.vote.map_or(term, |vote| vote.leader_id.term.max(term));
     let vote = Vote::new(history::leap(term), me.0);

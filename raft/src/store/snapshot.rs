@@ -33,7 +33,7 @@ pub(crate) type Snapshot = openraft::alias::SnapshotOf<TypeConfig, SnapshotFile>
 pub(crate) struct SnapshotFile {
     file: Arc<File>,
     pub(crate) length: u64,
-    /// Where it was received, until it is installed.
+    /// The temporary file of a snapshot that was received from another member, and is not installed yet.
     received: Option<Arc<TemporaryFile>>,
 }
 
@@ -201,7 +201,7 @@ fn encode(mut file: &File, meta: &SnapshotMeta, state: &ClusterState) -> io::Res
     let mut body = BufWriter::with_capacity(BUFFER, Checksummed(file, crc32fast::Hasher::new()));
     body.write_all(&meta)?;
     rmp_serde::encode::write_named(&mut body, state).map_err(|error| match error {
-        // Its own message would not say that the disk is full.
+        // The encoder's own error message would not say that the disk is full.
         rmp_serde::encode::Error::InvalidValueWrite(cause) => cause.into(),
         other => io::Error::other(other),
     })?;

@@ -20,12 +20,12 @@ use crate::Error;
 use crate::identity::sync_dir;
 
 /// How often the creation of a spare is retried while there is no space.
-const RETRY: Duration = Duration::from_millis(500);
+const RETRY_INTERVAL: Duration = Duration::from_millis(500);
 const BLOCK: usize = 256 << 10;
 
 #[derive(Debug)]
 enum State {
-    Making,
+    Creating,
     Ready(u64),
     /// There is no space; users see this text.
     Failed(io::ErrorKind, String),
@@ -39,7 +39,7 @@ pub(crate) struct Spare {
     state: Mutex<State>,
     changed: Condvar,
     space: AtomicU64,
-    /// Set for good when a write failed: whether the disk was full, and the error.
+    /// Set permanently when a write fails: whether the disk was full, and the error.
     broken: Mutex<Option<(bool, String)>>,
 }
 
@@ -49,7 +49,7 @@ impl Spare {
         let spare = Arc::new(Spare {
             dir: dir.to_owned(),
             length,
-            state: Mutex::new(State::Making),
+            state: Mutex::new(State::Creating),
             changed: Condvar::new(),
             space: AtomicU64::new(space),
             broken: Mutex::new(None),
@@ -67,12 +67,12 @@ impl Spare {
     fn work(&self) {
         let path = self.dir.join("spare");
         loop {
-            let made = make(&self.dir, &path, self.length);
+            let created = make(&self.dir, &path, self.length);
             let mut state = self.lock();
             if matches!(*state, State::Stopped) {
                 return;
             }
-            let wait = match made {
+            let wait = match created {
                 Ok(()) => {
                     if matches!(*state, State::Failed(..)) {
                         info!("space is available for the replicated log again");
@@ -85,7 +85,7 @@ impl Spare {
                         warn!(%error, path = %path.display(), "no space for the next segment of the replicated log");
                     }
                     *state = State::Failed(error.kind(), error.to_string());
-                    Some(RETRY)
+                    Some(RETRY_INTERVAL)
                 }
             };
             self.changed.notify_all();
@@ -108,7 +108,7 @@ impl Spare {
     /// Turns the spare into the segment at `path`, of at least `needed` bytes; returns its length.
     pub(crate) fn take(&self, path: &Path, needed: u64) -> io::Result<u64> {
         let mut state = self.lock();
-        while matches!(*state, State::Making) {
+        while matches!(*state, State::Creating) {
             state = self.changed.wait(state).unwrap_or_else(PoisonError::into_inner);
         }
         match &*state {
@@ -120,7 +120,7 @@ impl Spare {
                 sync_dir(&self.dir).map_err(into_io)?;
                 let mut state = self.lock();
                 if !matches!(*state, State::Stopped) {
-                    *state = State::Making;
+                    *state = State::Creating;
                 }
                 self.changed.notify_all();
                 Ok(length)
@@ -132,7 +132,7 @@ impl Spare {
                 Ok(needed)
             }
             State::Failed(kind, why) => Err(io::Error::new(*kind, why.clone())),
-            State::Stopped | State::Making => Err(io::Error::other("the log is closed")),
+            State::Stopped | State::Creating => Err(io::Error::other("the log is closed")),
         }
     }
 
@@ -171,7 +171,7 @@ impl Spare {
         }
         match &*self.lock() {
             State::Failed(_, why) if self.space.load(Ordering::Relaxed) < reserve => Err(why.clone()),
-            State::Failed(..) | State::Making | State::Ready(_) => Ok(()),
+            State::Failed(..) | State::Creating | State::Ready(_) => Ok(()),
             State::Stopped => Err("the log is closed".into()),
         }
     }
@@ -193,7 +193,7 @@ fn into_io(error: Error) -> io::Error {
 /// Creates a file of zeros that is completely on disk, or none.
 pub(crate) fn make(dir: &Path, path: &Path, length: u64) -> io::Result<()> {
     let temporary = dir.join("spare.new");
-    let made = (|| {
+    let created = (|| {
         let mut file = OpenOptions::new().write(true).create(true).truncate(true).mode(0o600).open(&temporary)?;
         let zeros = vec![0; BLOCK];
         let mut left = length;
@@ -206,9 +206,9 @@ pub(crate) fn make(dir: &Path, path: &Path, length: u64) -> io::Result<()> {
         fs::rename(&temporary, path)?;
         sync_dir(dir).map_err(into_io)
     })();
-    if made.is_err() {
-        // Half a spare would occupy the very space that is missing.
+    if created.is_err() {
+        // A partial file would waste space on a disk that is already full.
         let _ = fs::remove_file(&temporary);
     }
-    made
+    created
 }

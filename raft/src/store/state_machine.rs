@@ -168,7 +168,7 @@ impl StateMachine {
 ///
 /// [`Cluster::settings_changed_since`]: basalt_model::Cluster::settings_changed_since
 fn same_settings(a: &ClusterState, b: &ClusterState) -> bool {
-    // Each start from an image changes when that was last used.
+    // Only the holders of images are compared: each start from an image changes its time of last use.
     let held =
         |state: &ClusterState| state.images.values().map(|i| (i.fingerprint.clone(), i.holders.clone())).collect();
     let held_before: Vec<_> = held(a);
@@ -224,8 +224,8 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
 
     async fn install_snapshot(&mut self, meta: &SnapshotMeta, file: SnapshotFile) -> Result<(), io::Error> {
         let shared = Arc::clone(&self.shared);
-        // Held until the state is published: a writer that waits would otherwise replace the snapshot by an older one.
-        let _one = shared.writing.lock().await;
+        // Held until the state is published: a waiting writer would otherwise replace the snapshot by an older one.
+        let _lock = shared.writing.lock().await;
         let dir = shared.dir.clone();
         let announced = meta.clone();
         let work =
@@ -246,7 +246,7 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
     }
 }
 
-/// Uses another thread, because the engine's runtime has only one.
+/// Opens the snapshot on a blocking thread, because the engine's runtime has only one thread.
 async fn open_snapshot(directory: &Path) -> io::Result<Option<Snapshot>> {
     let directory = directory.to_owned();
     let opened = basalt_runtime::spawn_blocking("raft-snapshot-open", move || snapshot::open(&directory)).await;
@@ -258,8 +258,8 @@ impl RaftSnapshotBuilder<TypeConfig> for Snapshots {
     type SnapshotData = SnapshotFile;
 
     async fn build_snapshot(&mut self) -> Result<Snapshot, io::Error> {
-        // Normally prepared already, so that a full disk fails there without harm: a snapshot that cannot be built
-        // stops the engine.
+        // The snapshot is normally prepared already. A full disk is harmless there, whereas a failure here stops the
+        // engine.
         let prepared = self.0.prepared.swap(false, Ordering::AcqRel);
         if !prepared || open_snapshot(&self.0.dir).await?.is_none() {
             self.write().await?;
@@ -293,7 +293,7 @@ impl Snapshots {
 
     /// Writes a snapshot of the current state.
     async fn write(&self) -> io::Result<()> {
-        let _one = self.0.writing.lock().await;
+        let _lock = self.0.writing.lock().await;
         let latest = self.latest();
         let dir = self.0.dir.clone();
         let index = latest.applied.as_ref().map_or(0, |id| id.index());

@@ -1,8 +1,8 @@
 //! Wakes the tasks that wait for the state to change.
 //!
-//! The agent and a dozen controllers look at each change, which takes a fifth of the processor time of a commit. When edits
-//! of instances' configurations follow each other closely, they look once for several. Any other command wakes them at
-//! once, so the steps of a creation, a start or a move never wait.
+//! The agent and a dozen controllers inspect each change, which takes a fifth of the CPU time of a commit. So the
+//! wake-ups for a rapid series of edits to instance configurations are coalesced. Any other command wakes the watchers
+//! at once, so the steps of a creation, a start or a move never wait.
 
 use std::time::Duration;
 
@@ -14,7 +14,7 @@ use tokio::time::{Instant, sleep_until};
 use super::proposals::Proposals;
 
 /// Shortest time between two wake-ups for a series of edits.
-const INTERVAL: Duration = Duration::from_millis(5);
+const EDIT_WAKE_INTERVAL: Duration = Duration::from_millis(5);
 
 /// Where the state is published.
 #[derive(Debug, Clone, Default)]
@@ -31,15 +31,15 @@ pub(crate) struct Channels {
 #[derive(Debug)]
 pub(super) struct Watchers {
     pub(super) channels: Channels,
-    /// Until then, a further edit wakes nobody.
+    /// Until this time, further edits do not wake the watchers.
     quiet_until: Option<Instant>,
-    /// Wakes them after that.
-    late: Option<Task<()>>,
+    /// The timer task that delivers the delayed wake-up.
+    delayed_wake: Option<Task<()>>,
 }
 
 impl Watchers {
     pub(super) fn new(channels: Channels) -> Self {
-        Watchers { channels, quiet_until: None, late: None }
+        Watchers { channels, quiet_until: None, delayed_wake: None }
     }
 
     /// Makes a state visible to readers, without waking anybody.
@@ -57,17 +57,18 @@ impl Watchers {
         self.channels.applied.send_replace(version);
         let now = Instant::now();
         match self.quiet_until.filter(|until| only_edits && *until > now) {
-            Some(_) if self.late.as_ref().is_some_and(|late| !late.is_finished()) => {}
+            Some(_) if self.delayed_wake.as_ref().is_some_and(|delayed_wake| !delayed_wake.is_finished()) => {}
             Some(until) => {
                 let view = self.channels.view.clone();
-                self.quiet_until = Some(until + INTERVAL);
-                self.late = Some(basalt_runtime::spawn("raft-watchers", async move {
+                self.quiet_until = Some(until + EDIT_WAKE_INTERVAL);
+                self.delayed_wake = Some(basalt_runtime::spawn("raft-watchers", async move {
                     sleep_until(until).await;
                     view.send_modify(|_| {});
                 }));
             }
             None => {
-                (self.quiet_until, self.late) = (only_edits.then_some(now + INTERVAL), None);
+                self.quiet_until = only_edits.then_some(now + EDIT_WAKE_INTERVAL);
+                self.delayed_wake = None;
                 self.channels.view.send_modify(|_| {});
             }
         }
@@ -99,6 +100,6 @@ mod tests {
         apply(6, true);
         let begun = Instant::now();
         view.changed().await.unwrap();
-        assert_eq!((begun.elapsed(), view.borrow().version), (INTERVAL, Version(6)));
+        assert_eq!((begun.elapsed(), view.borrow().version), (EDIT_WAKE_INTERVAL, Version(6)));
     }
 }

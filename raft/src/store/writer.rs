@@ -58,7 +58,7 @@ pub(crate) struct ActiveSegment {
     pub(crate) last: Option<u64>,
 }
 
-/// Repeated in each new segment, so that older ones can be deleted.
+/// The log's state other than its entries. It is repeated in each new segment, so that older ones can be deleted.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct HardState {
     pub(crate) vote: Option<Vote>,
@@ -87,7 +87,7 @@ pub(crate) fn open_segment(path: &Path) -> io::Result<File> {
 impl Writer {
     /// Runs until a stop is requested, its queue is closed, or a write fails.
     pub(crate) fn run(mut self, queue: &Queue) {
-        let _abandoned = Abandon(queue);
+        let _close_queue = CloseQueueOnDrop(queue);
         while let Some(first) = queue.pop() {
             let mut batch = Batch::default();
             self.take(first, &mut batch);
@@ -151,7 +151,7 @@ impl Writer {
             None => self.write(&batch),
         };
         match &written {
-            Ok(()) => self.drop_old(),
+            Ok(()) => self.remove_purged_segments(),
             // Before the callers are notified: the engine then stops, and the cause decides whether it is restarted.
             Err(error) => self.spare.fail(error),
         }
@@ -213,7 +213,7 @@ impl Writer {
     }
 
     /// Deletes the oldest segments as long as they hold nothing but purged entries.
-    fn drop_old(&mut self) {
+    fn remove_purged_segments(&mut self) {
         let purged = self.hard_state.purged.as_ref().map(|id| id.index());
         while let Some(first) = self.old.front()
             && (first.last.is_none() || first.last <= purged)
@@ -228,10 +228,10 @@ impl Writer {
     }
 }
 
-/// Nobody is left waiting for a writer that has ended, even by a panic.
-struct Abandon<'a>(&'a Queue);
+/// Closes and drains the queue on drop, so that no caller waits for a writer that has ended, even by a panic.
+struct CloseQueueOnDrop<'a>(&'a Queue);
 
-impl Drop for Abandon<'_> {
+impl Drop for CloseQueueOnDrop<'_> {
     fn drop(&mut self) {
         self.0.close();
         while self.0.try_pop().is_some() {}

@@ -33,7 +33,7 @@ use crate::{Error, NodeIdentity, tls};
 /// How long the leader sends nothing before a relay is asked.
 const SILENCE: Duration = Duration::from_millis(250);
 
-/// See the module.
+/// A simulated member that receives the log and discards it.
 #[derive(Debug)]
 pub struct LightMember {
     me: NodeId,
@@ -46,8 +46,7 @@ pub struct LightMember {
 }
 
 impl LightMember {
-    /// # Errors
-    /// The identity is not usable.
+    /// Creates a member that shows the state of `replica`. Fails if the key or a certificate of `identity` is invalid.
     pub fn new(identity: &NodeIdentity, replica: Arc<RaftCluster>) -> Result<Arc<Self>, Error> {
         let me = identity.node_id;
         let view = replica.views();
@@ -107,9 +106,14 @@ impl LightMember {
         let is_silent = || self.contact.lock().unwrap_or_else(PoisonError::into_inner).elapsed() >= SILENCE;
         loop {
             tokio::time::sleep(SILENCE).await;
-            let Some(core) = self.replica.core().ok().filter(|_| self.received().0 > 0) else { continue };
+            let Ok(core) = self.replica.core() else { continue };
+            if self.received().0 == 0 {
+                continue;
+            }
             let mut relays = relays(self.me.0, &core.engine_metrics(), &self.view()).into_iter();
-            while let Some(relay) = relays.next().filter(|_| is_silent()) {
+            while let Some(relay) = relays.next()
+                && is_silent()
+            {
                 let ended = self.follow(relay, Purpose::Follow, None).await;
                 self.dialer.close(relay, Purpose::Follow);
                 if ended.is_err_and(|status| status.code() == Code::OutOfRange) {
@@ -132,7 +136,8 @@ impl LightMember {
     async fn forward(&self, command: &Command) -> Result<u64, Status> {
         let leader = self.standing().leader.ok_or_else(|| Status::unavailable("no leader is known"))?.0;
         let request = Request::encode(command, None).map_err(|error| Status::internal(error.to_string()))?;
-        let (command, feature_level) = (request.as_bytes().clone(), command.feature_level());
+        let feature_level = command.feature_level();
+        let command = request.as_bytes().clone();
         let mut client = self.dialer.client(leader, "", Purpose::Proposal)?;
         let proposal =
             ProposeRequest { from: self.me.0, command, feature_level, sender_level: FEATURE_LEVEL, term: None };

@@ -26,7 +26,7 @@ impl Handshakes {
         Handshake { _receiver: self.lock().subscribe() }
     }
 
-    /// Waits for the handshakes that have begun so far. One that nobody polls any more has failed after its `time_limit`.
+    /// Waits for the handshakes that have begun so far, at most for `time_limit`: by then, an abandoned one has failed.
     pub async fn wait_for_earlier(&self, time_limit: Duration) {
         let earlier = std::mem::take(&mut *self.lock());
         let _ = tokio::time::timeout(time_limit, earlier.closed()).await;

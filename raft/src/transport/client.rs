@@ -32,8 +32,8 @@ use crate::types::{
     VoteRequest, VoteResponse,
 };
 
-const CHUNK: usize = 256 << 10;
-const SNAPSHOT: Duration = Duration::from_secs(120);
+const CHUNK_SIZE: usize = 256 << 10;
+const SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// A member's answers to a stream of requests.
 type Answers<'s> = BoxStream<'s, Result<AppendResult, RpcError>>;
@@ -76,7 +76,8 @@ pub(crate) struct PeerNetwork {
     target: u64,
     address: String,
     purpose: Purpose,
-    /// Never locked: the engine wants this type to be `Sync`, and a future is not.
+    /// Only accessed through `get_mut`. The mutex makes this type `Sync`, which the engine requires and a future is
+    /// not.
     link: tokio::sync::Mutex<Link>,
 }
 
@@ -86,7 +87,7 @@ impl PeerNetwork {
     }
 
     /// Runs a call with a deadline.
-    async fn within<T>(
+    async fn call_with_timeout<T>(
         &self,
         limit: Duration,
         purpose: Purpose,
@@ -98,7 +99,7 @@ impl PeerNetwork {
         ended.map_err(|status| unreachable(&status))
     }
 
-    /// Sends `requests`, and returns the answers. They end after the first that is not progress.
+    /// Sends `requests`, and returns the stream of answers, which ends after the first rejection or error.
     async fn replicate<S>(&mut self, mut requests: S) -> Answers<'_>
     where
         S: Stream<Item = AppendRequest> + Send + Unpin + 'static,
@@ -119,7 +120,7 @@ impl PeerNetwork {
             };
             dialer.record(target, purpose, answer.as_ref().map(drop));
             // After a conflict, a higher vote or a failure, the engine begins a new stream.
-            let rest = rest.filter(|_| matches!(answer, Ok(Ok(_))));
+            let rest = if matches!(answer, Ok(Ok(_))) { rest } else { None };
             let answer = match answer {
                 Ok(progress) => Ok(progress.map_err(Into::into)),
                 Err(status) => Err(RPCError::Unreachable(unreachable(&status))),
@@ -142,7 +143,7 @@ macro_rules! unary {
             let reply: Reply = peer.client(Purpose::Heartbeat)?.$method(message).await?.into_inner();
             decode(&reply.body)
         };
-        peer.within($option.soft_ttl(), Purpose::Heartbeat, call).await.map_err(RPCError::Unreachable)
+        peer.call_with_timeout($option.soft_ttl(), Purpose::Heartbeat, call).await.map_err(RPCError::Unreachable)
     }};
 }
 
@@ -191,7 +192,7 @@ impl NetSnapshot<TypeConfig> for PeerNetwork {
         option: RPCOption,
     ) -> Result<SnapshotResponse, StreamingError<TypeConfig>> {
         let peer = &*self;
-        let limit = SNAPSHOT.max(option.soft_ttl()) + time_to_send(snapshot.snapshot.length);
+        let limit = SNAPSHOT_TIMEOUT.max(option.soft_ttl()) + time_to_send(snapshot.snapshot.length);
         let call = async {
             let vote = peer.dialer.content(encode(&vote)?);
             let head = SnapshotHead {
@@ -209,7 +210,7 @@ impl NetSnapshot<TypeConfig> for PeerNetwork {
         // Either arm may be dropped: the receiver discards an incomplete snapshot.
         tokio::select! {
             closed = cancel => Err(StreamingError::Closed(closed)),
-            sent = peer.within(limit, Purpose::Snapshot, call) => sent.map_err(StreamingError::Unreachable),
+            sent = peer.call_with_timeout(limit, Purpose::Snapshot, call) => sent.map_err(StreamingError::Unreachable),
         }
     }
 }
@@ -218,7 +219,7 @@ fn chunks(head: SnapshotHead, file: SnapshotFile) -> impl Stream<Item = Snapshot
     let head = SnapshotChunk { part: Some(Part::Head(head)) };
     let data = stream::unfold((file, 0u64), |(file, offset)| async move {
         let reader = file.clone();
-        let read = basalt_runtime::spawn_blocking("raft-snapshot-send", move || reader.chunk(offset, CHUNK)).await;
+        let read = basalt_runtime::spawn_blocking("raft-snapshot-send", move || reader.chunk(offset, CHUNK_SIZE)).await;
         match read {
             Ok(Ok(chunk)) if chunk.is_empty() => None,
             Ok(Ok(chunk)) => {

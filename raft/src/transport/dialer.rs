@@ -34,10 +34,10 @@ use super::{MAX_MESSAGE, Purpose, removed};
 use crate::{pki, tls};
 
 const GRPC: &[u8] = b"h2";
-const CONNECT: Duration = Duration::from_secs(1);
-const PING: Duration = Duration::from_secs(2);
-/// How long a member is sent everything at once after it has asked for something. A commit takes less.
-const WAITING: Duration = Duration::from_millis(20);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
+const PING_INTERVAL: Duration = Duration::from_secs(2);
+/// How long entries are sent to a member without delay after it has forwarded a request. A commit takes less.
+const URGENT_PERIOD: Duration = Duration::from_millis(20);
 
 /// Connects to members.
 #[derive(Debug)]
@@ -49,7 +49,7 @@ pub(crate) struct Dialer {
     frames: Arc<Settings>,
     channels: Mutex<BTreeMap<(u64, Purpose), (String, Channel)>>,
     outages: Outages,
-    /// Until when a caller on a member waits for what the leader sends.
+    /// For each member, the time until which a caller on it is assumed to wait for entries.
     waiting: Mutex<BTreeMap<u64, watch::Sender<Instant>>>,
     /// Members without a vote.
     pub(crate) learners: ArcSwap<BTreeSet<u64>>,
@@ -60,7 +60,7 @@ pub(crate) struct Dialer {
 #[derive(Debug)]
 struct Settings {
     config: ArcSwap<ClientConfig>,
-    /// How often they were replaced.
+    /// How often the settings were replaced.
     generation: AtomicU64,
     handshakes: tls::Handshakes,
 }
@@ -77,7 +77,7 @@ impl Settings {
     async fn replace(&self, config: Arc<ClientConfig>) {
         self.config.store(config);
         self.generation.fetch_add(1, Ordering::SeqCst);
-        self.handshakes.wait_for_earlier(CONNECT).await;
+        self.handshakes.wait_for_earlier(CONNECT_TIMEOUT).await;
     }
 }
 
@@ -103,16 +103,16 @@ impl Dialer {
 
     /// Replaces the TLS settings, and returns once no handshake uses the old ones. Calls that are under way finish on their
     /// connections.
-    pub(crate) async fn identify(&self, tls: &ClientConfig) {
+    pub(crate) async fn replace_tls_config(&self, tls: &ClientConfig) {
         self.grpc.replace(offering(tls, GRPC)).await;
         self.frames.replace(offering(tls, tls::FRAMES)).await;
         self.channels.lock().unwrap_or_else(PoisonError::into_inner).clear();
     }
 
-    /// The address of member `id`; `known` if the state does not have one yet.
-    fn address(&self, id: u64, known: &str) -> String {
+    /// The address of member `id`; `fallback_address` if the state does not have one yet.
+    fn address(&self, id: u64, fallback_address: &str) -> String {
         let announced = self.view.borrow().members.get(&NodeId(id)).map(|m| m.announced.cluster_address.clone());
-        announced.filter(|a| !a.is_empty()).unwrap_or_else(|| known.to_owned())
+        announced.filter(|a| !a.is_empty()).unwrap_or_else(|| fallback_address.to_owned())
     }
 
     /// Rises when the TLS settings for frames are replaced. Members will soon refuse connections of an earlier generation.
@@ -121,9 +121,9 @@ impl Dialer {
     }
 
     /// Opens a connection for frames to member `id`.
-    pub(super) fn frames(&self, id: u64, known: &str) -> Connecting {
+    pub(super) fn frames(&self, id: u64, fallback_address: &str) -> Connecting {
         let generation = self.generation();
-        let connecting = dial(Arc::clone(&self.frames), id, self.address(id, known));
+        let connecting = dial(Arc::clone(&self.frames), id, self.address(id, fallback_address));
         Box::pin(async move {
             let failed = |error: io::Error| Status::unavailable(error.to_string());
             let stream = connecting.await.map_err(failed)?;
@@ -131,22 +131,27 @@ impl Dialer {
         })
     }
 
-    /// Has everything sent to member `id` without delay for a moment, because a caller there waits for it.
-    pub(crate) fn hurry(&self, id: u64) {
+    /// Suspends the batching of entries for member `id` briefly, because a caller on that member waits for them.
+    pub(crate) fn mark_urgent(&self, id: u64) {
         if let Some(waiting) = self.waiting.lock().unwrap_or_else(PoisonError::into_inner).get(&id) {
-            waiting.send_replace(Instant::now() + WAITING);
+            waiting.send_replace(Instant::now() + URGENT_PERIOD);
         }
     }
 
-    /// Until when a caller on member `id` waits.
+    /// Watches the time until which entries for member `id` are sent without delay.
     pub(super) fn waiting(&self, id: u64) -> watch::Receiver<Instant> {
         let mut waiting = self.waiting.lock().unwrap_or_else(PoisonError::into_inner);
         waiting.entry(id).or_insert_with(|| watch::Sender::new(Instant::now())).subscribe()
     }
 
-    /// A client for member `id`; `known` is its address if the state does not have one yet.
-    pub(crate) fn client(&self, id: u64, known: &str, purpose: Purpose) -> Result<RaftClient<Channel>, Status> {
-        let address = self.address(id, known);
+    /// A client for member `id`; `fallback_address` is its address if the state does not have one yet.
+    pub(crate) fn client(
+        &self,
+        id: u64,
+        fallback_address: &str,
+        purpose: Purpose,
+    ) -> Result<RaftClient<Channel>, Status> {
+        let address = self.address(id, fallback_address);
         let mut channels = self.channels.lock().unwrap_or_else(PoisonError::into_inner);
         let channel = match channels.get(&(id, purpose)) {
             Some((at, channel)) if *at == address => channel.clone(),
@@ -181,8 +186,8 @@ impl Dialer {
         // tonic expects this scheme of a connector that does TLS itself.
         let endpoint = Endpoint::from_shared(format!("http://{host}"))
             .map_err(|e| Status::internal(e.to_string()))?
-            .http2_keep_alive_interval(PING)
-            .keep_alive_timeout(PING)
+            .http2_keep_alive_interval(PING_INTERVAL)
+            .keep_alive_timeout(PING_INTERVAL)
             .keep_alive_while_idle(true);
         Ok(endpoint.connect_with_connector_lazy(connector))
     }
@@ -197,7 +202,7 @@ impl Dialer {
             answer
         });
         // Members that cannot be reached now are tried again in the next round, and by the vote itself.
-        let _ = timeout(CONNECT, futures_util::future::join_all(calls)).await;
+        let _ = timeout(CONNECT_TIMEOUT, futures_util::future::join_all(calls)).await;
     }
 
     pub(crate) fn message(&self, to: u64, body: Bytes) -> Message {
@@ -213,16 +218,16 @@ impl Dialer {
         ReadIndexRequest { from: self.me.0, sender_level: FEATURE_LEVEL }
     }
 
-    /// Records the outcome of one of the calls that are made all the time.
+    /// Records the outcome of a periodic call, such as replication or a heartbeat, for the logging of outages.
     pub(super) fn record(&self, target: u64, purpose: Purpose, outcome: Result<(), &Status>) {
         if let Err(status) = outcome {
-            self.note(target, status);
+            self.report_failure(target, status);
         }
         self.outages.record(target, purpose, outcome);
     }
 
-    /// Logs a failed call. One kind of refusal concerns more than the call: this member was removed.
-    pub(crate) fn note(&self, target: u64, status: &Status) {
+    /// Logs a failed call. If the refusal says that this member was removed from the cluster, publishes that.
+    pub(crate) fn report_failure(&self, target: u64, status: &Status) {
         if removed::is_refusal(status) {
             let first = !self.removed.send_replace(true);
             if first {
@@ -244,11 +249,11 @@ fn offering(tls: &ClientConfig, protocol: &[u8]) -> Arc<ClientConfig> {
 async fn dial(settings: Arc<Settings>, id: u64, address: String) -> io::Result<TlsStream<TcpStream>> {
     let _handshake = settings.handshakes.begin();
     let tls = TlsConnector::from(settings.config.load_full());
-    let connected = timeout(CONNECT, async {
+    let connected = timeout(CONNECT_TIMEOUT, async {
         let tcp = TcpStream::connect(&address).await?;
         tcp.set_nodelay(true)?;
         tls.connect(pki::node_server_name(NodeId(id)), tcp).await
     });
-    let late = || format!("no connection to {address} within {CONNECT:?}");
+    let late = || format!("no connection to {address} within {CONNECT_TIMEOUT:?}");
     connected.await.map_err(|_| io::Error::new(io::ErrorKind::TimedOut, late()))?
 }

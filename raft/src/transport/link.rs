@@ -14,7 +14,7 @@ use super::proto::{FrameReply, Message, frame_reply::Outcome};
 use super::{Progress, removed, time_to_send};
 
 /// Time limit for the next answer while one is due, besides the time to send its message: the member's disk may be slow.
-const REPLY: Duration = Duration::from_secs(2);
+const REPLY_TIMEOUT: Duration = Duration::from_secs(2);
 
 pub(super) type Connecting = BoxFuture<'static, Result<Connection, Status>>;
 
@@ -74,7 +74,7 @@ impl Connection {
         self.unanswered.len()
     }
 
-    /// Their size.
+    /// Total size of the unanswered messages, in bytes.
     pub(super) fn unanswered_bytes(&self) -> usize {
         self.unanswered.iter().sum()
     }
@@ -91,7 +91,7 @@ impl Connection {
 
     /// Time limit for the answer to the oldest message.
     fn limit(&self) -> Duration {
-        REPLY + time_to_send(self.unanswered.front().map_or(0, |size| *size as u64))
+        REPLY_TIMEOUT + time_to_send(self.unanswered.front().map_or(0, |size| *size as u64))
     }
 
     /// Waits for the answer to the oldest message or, without one, until the connection breaks. Cancel-safe.

@@ -1,5 +1,5 @@
-//! Members that cannot be used. An outage is logged when it has lasted for a moment, when its kind changes, and when it
-//! is over; not at each of the several calls per second.
+//! Logs outages of other members. Several calls fail per second, so an outage is only logged when it has lasted for a
+//! moment, when its kind changes, and when it ends.
 
 use std::collections::BTreeMap;
 use std::error::Error as _;
@@ -12,10 +12,10 @@ use tracing::{info, warn};
 
 use super::Purpose;
 
-/// A restart of the other member takes less, and is not worth a line.
-const GRACE: Duration = Duration::from_secs(1);
+/// Shorter outages, such as a restart of the other member, are not logged.
+const MIN_LOGGED_DURATION: Duration = Duration::from_secs(1);
 /// After this time without calls, the next failure begins a new outage.
-const FORGET: Duration = Duration::from_secs(30);
+const OUTAGE_EXPIRY: Duration = Duration::from_secs(30);
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Kind {
@@ -27,7 +27,7 @@ enum Kind {
 #[derive(Debug)]
 struct Outage {
     kind: Kind,
-    /// Calls that failed last: other calls may succeed all the time.
+    /// The purpose of the last failed call. Calls for other purposes may keep succeeding.
     purpose: Purpose,
     since: Instant,
     last: Instant,
@@ -60,14 +60,16 @@ impl Outages {
         let mut outages = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         let begun = || Outage { kind, purpose, since: now, last: now, logged: None };
         let outage = outages.entry(target).or_insert_with(begun);
-        if now.duration_since(outage.last) > FORGET {
+        if now.duration_since(outage.last) > OUTAGE_EXPIRY {
             *outage = begun();
         }
         if outage.kind != kind {
-            (outage.kind, outage.since) = (kind, now);
+            outage.kind = kind;
+            outage.since = now;
         }
-        (outage.purpose, outage.last) = (purpose, now);
-        if outage.logged == Some(kind) || now.duration_since(outage.since) < GRACE {
+        outage.purpose = purpose;
+        outage.last = now;
+        if outage.logged == Some(kind) || now.duration_since(outage.since) < MIN_LOGGED_DURATION {
             return None;
         }
         outage.logged = Some(kind);

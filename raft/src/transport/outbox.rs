@@ -5,9 +5,9 @@
 //! |---|---|---|
 //! | any member | much (it catches up) | at once |
 //! | a member with a caller who waits | anything | at once |
-//! | a voter | entries | at once, unless [`AHEAD`] messages are unanswered |
-//! | a voter | only the commit index | with the next entries, or after [`HOLD`] |
-//! | a learner | anything | once committed: [`BURST`] messages at once, then one per [`INTERVAL`] |
+//! | a voter | entries | at once, unless [`MAX_UNANSWERED`] messages are unanswered |
+//! | a voter | only the commit index | with the next entries, or after [`COMMIT_INDEX_DELAY`] |
+//! | a learner | anything | once committed: [`LEARNER_BURST`] messages at once, then one per [`LEARNER_INTERVAL`] |
 
 use std::time::Duration;
 
@@ -16,17 +16,19 @@ use tokio::time::Instant;
 use super::MAX_ENTRIES;
 use crate::types::{AppendRequest, MAX_BYTES, entry_bytes};
 
-/// One message is being synced and the next is there. More would only wait for the same sync.
-const AHEAD: usize = 2;
-/// A client that writes in a loop needs less for its next command. Timers round it up to at most 2 ms.
-const HOLD: Duration = Duration::from_millis(1);
-const INTERVAL: Duration = Duration::from_millis(50);
-/// Enough for the commits of a launch in an otherwise idle cluster.
-const BURST: u32 = 8;
+/// Maximum number of unanswered messages: one that the follower is syncing, and the next. More would only wait for the
+/// same sync.
+const MAX_UNANSWERED: usize = 2;
+/// How long a new commit index waits for entries to go with. A client that writes in a loop sends its next command
+/// sooner. Timers round it up to at most 2 ms.
+const COMMIT_INDEX_DELAY: Duration = Duration::from_millis(1);
+const LEARNER_INTERVAL: Duration = Duration::from_millis(50);
+/// Messages that a learner gets without delay: enough for the commits of a launch in an otherwise idle cluster.
+const LEARNER_BURST: u32 = 8;
 
 /// How soon a member needs what is committed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Need {
+pub(super) enum Urgency {
     /// It has forwarded a command or a read, whose caller waits until it has applied the result.
     Waiting,
     Voter,
@@ -37,16 +39,17 @@ pub(super) enum Need {
 pub(super) struct Outbox {
     /// The message that waits, and since when.
     held: Option<(AppendRequest, Instant)>,
-    /// The messages sent so far, at one per `INTERVAL`, would last until then.
-    spent: Instant,
+    /// State of the rate limit for learners: the time until which the messages sent so far, at one per `LEARNER_INTERVAL`, use
+    /// it up.
+    budget_used_until: Instant,
 }
 
 impl Outbox {
     pub(super) fn new(now: Instant) -> Self {
-        Outbox { held: None, spent: now }
+        Outbox { held: None, budget_used_until: now }
     }
 
-    /// Adds the request that follows the previous one, as those of one stream of the engine do.
+    /// Merges a request into the waiting message. Requests must be consecutive, as in one stream of the engine.
     pub(super) fn add(&mut self, request: AppendRequest, now: Instant) {
         match &mut self.held {
             Some((held, _)) => {
@@ -69,25 +72,30 @@ impl Outbox {
     }
 
     /// When to send the message; `None` if there is none, or if it waits for an answer to an earlier one.
-    pub(super) fn due(&self, need: Need, unanswered: usize) -> Option<Instant> {
+    pub(super) fn due(&self, urgency: Urgency, unanswered: usize) -> Option<Instant> {
         let (held, since) = self.held.as_ref()?;
         let last = held.entries.last().map(|entry| entry.log_id);
-        match need {
+        match urgency {
             _ if self.is_full() => Some(*since),
-            _ if unanswered >= AHEAD => None,
-            Need::Waiting => Some(*since),
-            Need::Voter if last.is_some() => Some(*since),
-            Need::Voter => Some(*since + HOLD),
-            Need::Learner if last > held.leader_commit => Some(*since + INTERVAL),
-            Need::Learner => Some(self.spent.checked_sub(INTERVAL * (BURST - 1)).map_or(*since, |at| at.max(*since))),
+            _ if unanswered >= MAX_UNANSWERED => None,
+            Urgency::Waiting => Some(*since),
+            Urgency::Voter if last.is_some() => Some(*since),
+            Urgency::Voter => Some(*since + COMMIT_INDEX_DELAY),
+            Urgency::Learner if last > held.leader_commit => Some(*since + LEARNER_INTERVAL),
+            Urgency::Learner => Some(
+                self.budget_used_until
+                    .checked_sub(LEARNER_INTERVAL * (LEARNER_BURST - 1))
+                    .map_or(*since, |at| at.max(*since)),
+            ),
         }
     }
 
     /// Takes the message, to send it now.
     pub(super) fn take(&mut self, now: Instant) -> Option<AppendRequest> {
         let (held, _) = self.held.take()?;
-        // Capped, so that a member that has just caught up does not pay for that.
-        self.spent = (self.spent.max(now) + INTERVAL).min(now + INTERVAL * BURST);
+        // Capped, so that the many messages of a catch-up do not delay later ones.
+        self.budget_used_until =
+            (self.budget_used_until.max(now) + LEARNER_INTERVAL).min(now + LEARNER_INTERVAL * LEARNER_BURST);
         Some(held)
     }
 }

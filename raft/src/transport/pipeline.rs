@@ -18,7 +18,7 @@ use tonic::Status;
 use super::convert::encode;
 use super::dialer::Dialer;
 use super::link::Connection;
-use super::outbox::{Need, Outbox};
+use super::outbox::{Outbox, Urgency};
 use super::{Progress, WINDOW};
 use crate::types::AppendRequest;
 
@@ -31,12 +31,12 @@ pub(super) struct Pipeline<'a, S> {
     target: u64,
     address: &'a str,
     connection: &'a mut Connection,
-    /// `None` once they have ended.
+    /// The engine's requests; `None` once the stream has ended.
     requests: Option<S>,
     outbox: Outbox,
     /// Until when a caller on the member waits.
     waiting: watch::Receiver<Instant>,
-    /// Answers that belong to an earlier stream, which was dropped.
+    /// Number of outstanding answers that belong to an earlier, dropped stream.
     stale: usize,
     /// The generation of the TLS settings, read once per round so that all its decisions agree.
     generation: u64,
@@ -109,12 +109,12 @@ impl<'a, S: Stream<Item = AppendRequest> + Unpin> Pipeline<'a, S> {
             return Ok(None);
         }
         let now = Instant::now();
-        let need = match now < *self.waiting.borrow_and_update() {
-            true => Need::Waiting,
-            false if self.dialer.learners.load().contains(&self.target) => Need::Learner,
-            false => Need::Voter,
+        let urgency = match now < *self.waiting.borrow_and_update() {
+            true => Urgency::Waiting,
+            false if self.dialer.learners.load().contains(&self.target) => Urgency::Learner,
+            false => Urgency::Voter,
         };
-        let due = self.outbox.due(need, self.connection.unanswered());
+        let due = self.outbox.due(urgency, self.connection.unanswered());
         if due.is_some_and(|due| due <= now)
             && let Some(request) = self.outbox.take(now)
         {
@@ -123,7 +123,8 @@ impl<'a, S: Stream<Item = AppendRequest> + Unpin> Pipeline<'a, S> {
         Ok(due)
     }
 
-    /// Such a connection gets no more messages, and is replaced once all are answered.
+    /// Whether the connection uses replaced TLS settings. It then gets no more messages, and is reopened once all are
+    /// answered.
     fn has_outdated_certificate(&self) -> bool {
         self.connection.generation < self.generation
     }

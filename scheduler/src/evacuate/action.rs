@@ -10,16 +10,16 @@ use crate::{Request, filter};
 
 /// Effect of an evacuation on one instance.
 pub(super) enum Action<T> {
-    /// It moves to this destination.
+    /// The instance moves to this destination.
     Moves(T),
-    /// It stays, stopped.
+    /// The instance stays on its member, and is stopped.
     Stays {
         force: bool,
-        /// Why it cannot move, if it was to.
+        /// Why the instance cannot move, if it was meant to.
         why: Option<String>,
     },
     /// The instance keeps running, because it cannot be moved.
-    Not(String),
+    CannotMove(String),
 }
 
 /// Returns what happens to the instance. `destination` looks for another member that can take it, if that matters.
@@ -31,13 +31,13 @@ pub(super) fn action<T>(
 ) -> Action<T> {
     let stays = |force, why| Action::Stays { force, why };
     // An instance that could not be created has nothing to move.
-    if !instance.made() {
+    if !instance.has_root_volume() {
         return stays(false, None);
     }
     let key = keys::instance::CLUSTER_EVACUATE;
     let is_staying = |other: &&Instance| {
         let own = key.read(view.config_value(&other.project, &other.spec, key.name()));
-        !other.made() || mode == Mode::Own && matches!(own, "stop" | "force-stop")
+        !other.has_root_volume() || mode == Mode::Own && matches!(own, "stop" | "force-stop")
     };
     let destination = || match view.group_of(instance).instances.into_iter().find(is_staying) {
         Some(other) => Err(format!("it shares a storage volume with instance {}, which stays", other.name)),
@@ -46,18 +46,18 @@ pub(super) fn action<T>(
     match (mode, key.read(view.config_value(&instance.project, &instance.spec, key.name()))) {
         (Mode::Stop, _) | (Mode::Own, "stop") => stays(false, None),
         (Mode::Force, _) | (Mode::Own, "force-stop") => stays(true, None),
-        _ if let Some(why) = paused(view, instance) => Action::Not(why),
-        // Without a target, it is not shut down either.
-        _ if view.can_move_paused(instance) => destination().map_or_else(Action::Not, Action::Moves),
-        (Mode::Migrate, _) | (Mode::Own, "migrate") => destination().map_or_else(Action::Not, Action::Moves),
+        _ if let Some(why) = paused_blocker(view, instance) => Action::CannotMove(why),
+        // If no member can take a paused guest, it is not shut down instead.
+        _ if view.can_move_paused(instance) => destination().map_or_else(Action::CannotMove, Action::Moves),
+        (Mode::Migrate, _) | (Mode::Own, "migrate") => destination().map_or_else(Action::CannotMove, Action::Moves),
         (Mode::Own, _) => destination().map_or_else(|why| stays(false, Some(why)), Action::Moves),
     }
 }
 
 /// Explains why the instance must stay, if a move would discard the memory of a paused guest.
-pub(super) fn paused(view: &ClusterState, instance: &Instance) -> Option<String> {
-    if view.can_move_paused(instance) && runs_on(view, instance) {
-        let volume = view.volume_that_stops(instance, &instance.project, &instance.spec);
+pub(super) fn paused_blocker(view: &ClusterState, instance: &Instance) -> Option<String> {
+    if view.can_move_paused(instance) && stays_running(view, instance) {
+        let volume = view.volume_live_migration_blocker(instance, &instance.project, &instance.spec);
         return view.paused_migration_blocker(instance).or_else(|| volume.as_deref().map(paused_refusal));
     }
     let is_paused = |candidate: &&Instance| {
@@ -75,48 +75,47 @@ pub(super) fn paused(view: &ClusterState, instance: &Instance) -> Option<String>
     })
 }
 
-/// Returns what the instance needs of another member.
-///
-/// # Errors
-/// Something binds it to its own.
-pub(super) fn elsewhere(view: &ClusterState, instance: &Instance) -> Result<Request, String> {
+/// Returns the placement request for moving the instance to another member, or the reason why it cannot leave its own.
+pub(super) fn request_elsewhere(view: &ClusterState, instance: &Instance) -> Result<Request, String> {
     if let Some(name) = view.bound_device(&instance.project, &instance.spec) {
         return Err(format!("its device {name} exists only on this member"));
     }
     let carried = view.volumes_to_move(instance, &instance.project, &instance.spec);
-    if let Some(why) = view.cannot_move(instance, &carried, None).filter(|_| !view.group_of(instance).is_shared()) {
+    if let Some(why) = view.cannot_move(instance, &carried, None)
+        && !view.group_of(instance).is_shared()
+    {
         return Err(why);
     }
     let not = instance.placement.owner().map(|(node, _)| node);
-    // As for the move itself: see `basalt_migration::source::vm`.
+    // Prefer a member with a standby copy, as the move itself does: see `basalt_migration::source::vm`.
     let near = view.standbys_of(instance.id).next();
-    let request =
-        Request { target: away(&instance.target), near, not, ..Request::of(view, instance) }.with_volumes(&carried);
+    let request = Request { target: target_elsewhere(&instance.target), near, not, ..Request::of(view, instance) }
+        .with_volumes(&carried);
     let may_restart = !view.can_move_paused(instance);
-    Ok(if runs_on(view, instance) { request.live(view, instance, may_restart) } else { request })
+    Ok(if stays_running(view, instance) { request.live(view, instance, may_restart) } else { request })
 }
 
 /// Returns the target for an instance, or its copy, that cannot be on its own member.
-pub(crate) fn away(target: &Target) -> Target {
+pub(crate) fn target_elsewhere(target: &Target) -> Target {
     match target {
         Target::Any | Target::Member(_) => Target::Any,
         Target::Group(group) => Target::Group(group.clone()),
     }
 }
 
-/// Whether the guest runs on, or stays paused, while the instance is moved.
-pub(crate) fn runs_on(view: &ClusterState, instance: &Instance) -> bool {
+/// Whether the guest keeps running, or stays paused, while the instance is moved.
+pub(crate) fn stays_running(view: &ClusterState, instance: &Instance) -> bool {
     view.can_move_unstopped(instance) && !view.group_of(instance).is_shared()
 }
 
 /// Says why an instance cannot return to `origin`.
 pub(super) fn cannot_return(view: &ClusterState, instance: &Instance, origin: NodeId) -> Option<String> {
-    if let Some(why) = paused(view, instance) {
+    if let Some(why) = paused_blocker(view, instance) {
         return Some(why);
     }
     if view.can_move_paused(instance)
         && let Some(member) = view.members.get(&origin)
-        && let Err(why) = filter::resumes(member, &Request::of(view, instance).live(view, instance, false))
+        && let Err(why) = filter::check_vm_can_resume(member, &Request::of(view, instance).live(view, instance, false))
     {
         return Some(paused_refusal(&format!("{}: {why}", member.name)));
     }

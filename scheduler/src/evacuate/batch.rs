@@ -1,4 +1,4 @@
-//! Begins to move or stop the instances that an order concerns: some at a time, as `cluster.evacuation_parallelism` says.
+//! Starts to move or stop the instances of an evacuation or restore, in batches of `cluster.evacuation_parallelism`.
 
 use std::collections::BTreeSet;
 
@@ -9,9 +9,9 @@ use basalt_model::keys::cluster::EVACUATION_PARALLELISM;
 use basalt_model::member::Member;
 use basalt_model::{Command, NodeId, Timestamp};
 
-use super::action::{Action, action, cannot_return, runs_on};
-use super::capacity::Capacities;
-use super::next::{Next, empty, fill};
+use super::action::{Action, action, cannot_return, stays_running};
+use super::capacity::TargetChooser;
+use super::next::{Next, next_for_evacuation, next_for_restore};
 use super::{Planner, command, runs};
 
 impl Planner<'_> {
@@ -21,8 +21,8 @@ impl Planner<'_> {
         let mut waiting = Vec::new();
         for instance in self.view.instances.values().filter(|i| i.run.intent != Intent::Deleted) {
             let next = match order.task {
-                Task::Evacuate(_) => empty(self.view, member, order, instance),
-                Task::Restore => fill(self.view, member, order, instance),
+                Task::Evacuate(_) => next_for_evacuation(self.view, member, order, instance),
+                Task::Restore => next_for_restore(self.view, member, order, instance),
             };
             match next {
                 Next::Nothing => {}
@@ -44,7 +44,7 @@ impl Planner<'_> {
         }
         match order.task {
             Task::Evacuate(mode) => self.leave_all(member, order.at, mode, &under_way, &waiting),
-            Task::Restore => waiting.into_iter().filter_map(|i| self.come_back(member, order, i)).collect(),
+            Task::Restore => waiting.into_iter().filter_map(|i| self.begin_return(member, order, i)).collect(),
         }
     }
 
@@ -56,24 +56,26 @@ impl Planner<'_> {
         under_way: &[&Instance],
         waiting: &[&Instance],
     ) -> Vec<Command> {
-        // Those not yet stopped also need capacity.
+        // Instances of earlier batches that have not left yet also need capacity.
         let is_leaving = |instance: &&Instance| {
             let is_here = matches!(instance.placement, Placement::On { node, .. } if node == member.id);
             is_here && instance.pending.evacuation.as_ref().is_some_and(Evacuation::moves_away)
         };
         let earlier: Vec<&Instance> = under_way.iter().copied().filter(is_leaving).collect();
         let all = [&earlier[..], waiting].concat();
-        let (mut capacities, requests) = Capacities::new(self.view, self.liveness, &all);
-        let ways = all.iter().zip(requests).map(|(instance, request)| {
+        let (mut chooser, requests) = TargetChooser::new(self.view, self.liveness, &all);
+        let instance_actions = all.iter().zip(requests).map(|(instance, request)| {
             let chosen = self.destinations.of(member.id, instance.id);
-            action(self.view, instance, mode, || capacities.find(*instance, &request?, chosen))
+            action(self.view, instance, mode, || chooser.find(instance, &request?, chosen))
         });
-        let ways: Vec<Action<NodeId>> = ways.collect();
-        let current_batch = all.into_iter().zip(ways).skip(earlier.len());
-        current_batch.map(|(instance, way)| self.leave(member.id, order, instance, &way)).collect()
+        let instance_actions: Vec<Action<NodeId>> = instance_actions.collect();
+        let current_batch = all.into_iter().zip(instance_actions).skip(earlier.len());
+        current_batch
+            .map(|(instance, instance_action)| self.leave(member.id, order, instance, &instance_action))
+            .collect()
     }
 
-    fn leave(&self, from: NodeId, order: Timestamp, instance: &Instance, way: &Action<NodeId>) -> Command {
+    fn leave(&self, from: NodeId, order: Timestamp, instance: &Instance, instance_action: &Action<NodeId>) -> Command {
         let runs = runs(instance);
         let base = instance.pending.evacuation.clone().unwrap_or_else(|| Evacuation {
             origin: from,
@@ -87,10 +89,10 @@ impl Planner<'_> {
         let starts = runs || base.starts && base.origin == from;
         let evacuation = Evacuation { starts, order, failed: None, ..base };
         let stop = |force| runs.then(|| (Intent::Stopped, self.stop_mode(instance, force)));
-        let (evacuation, run) = match way {
-            Action::Not(why) => (Evacuation { failed: Some(why.clone()), ..evacuation }, None),
+        let (evacuation, run) = match instance_action {
+            Action::CannotMove(why) => (Evacuation { failed: Some(why.clone()), ..evacuation }, None),
             Action::Moves(_) => {
-                let run = if runs_on(self.view, instance) { None } else { stop(false) };
+                let run = if stays_running(self.view, instance) { None } else { stop(false) };
                 (Evacuation { stage: Stage::Leaving { from, moves: true }, ..evacuation }, run)
             }
             Action::Stays { force, .. } if runs => {
@@ -101,7 +103,7 @@ impl Planner<'_> {
         command(instance, Some(evacuation), run, self.now)
     }
 
-    fn come_back(&self, member: &Member, order: Order, instance: &Instance) -> Option<Command> {
+    fn begin_return(&self, member: &Member, order: Order, instance: &Instance) -> Option<Command> {
         let present = instance.pending.evacuation.as_ref()?;
         let (owner, _) = instance.placement.owner()?;
         let evacuation = Evacuation { order: order.at, failed: None, ..present.clone() };
@@ -112,10 +114,10 @@ impl Planner<'_> {
             return Some(self.leave_behind(instance, &evacuation, owner));
         }
         if let Some(why) = cannot_return(self.view, instance, member.id) {
-            return Some(self.rest(instance, &evacuation, Some(why)));
+            return Some(self.set_idle(instance, &evacuation, Some(why)));
         }
         let runs = runs(instance);
-        let stops = runs && !runs_on(self.view, instance);
+        let stops = runs && !stays_running(self.view, instance);
         let run = stops.then(|| (Intent::Stopped, self.stop_mode(instance, false)));
         Some(command(instance, Some(Evacuation { stage: Stage::Returning, starts: runs, ..evacuation }), run, self.now))
     }

@@ -13,26 +13,26 @@ use basalt_model::member::Member;
 use basalt_model::port::Liveness;
 use basalt_model::{ClusterState, InstanceId, NodeId, Timestamp};
 
-use super::action::{Action, action, elsewhere};
-use crate::capacity::{Board, Seat};
+use super::action::{Action, action, request_elsewhere};
+use crate::capacity::{Candidate, ClusterCapacity};
 use crate::place::choose;
 use crate::{Request, filter, group};
 
-/// Where the instances of evacuated members go, by member. It is in the leader's memory: another leader chooses again for those
-/// that are left, unless the operator has confirmed a plan.
+/// The planned targets of the instances of each evacuated member. They are kept in the leader's memory: a new leader
+/// chooses again for the remaining instances, unless the operator has confirmed a plan.
 #[derive(Debug, Clone, Default)]
-pub struct Destinations(BTreeMap<NodeId, Chosen>);
+pub struct Destinations(BTreeMap<NodeId, PlannedTargets>);
 
 #[derive(Debug, Clone)]
-struct Chosen {
-    /// The order that it was chosen for.
+struct PlannedTargets {
+    /// The time of the evacuation order for which the targets were chosen.
     order: Timestamp,
     owners: BTreeMap<InstanceId, NodeId>,
 }
 
 impl Destinations {
-    /// Chooses for evacuations that have begun, and forgets those that are over.
-    pub(super) fn follow(&mut self, view: &ClusterState, liveness: &dyn Liveness) {
+    /// Chooses the targets for evacuations that have begun, and forgets those of evacuations that have ended.
+    pub(super) fn update(&mut self, view: &ClusterState, liveness: &dyn Liveness) {
         let order = |member: &Member| member.order.filter(|order| matches!(order.task, Task::Evacuate(_)));
         self.0.retain(|node, chosen| {
             let present = view.members.get(node).and_then(order);
@@ -41,13 +41,13 @@ impl Destinations {
         for member in view.members.values() {
             let Some(Order { task: Task::Evacuate(mode), at }) = order(member) else { continue };
             self.0.entry(member.id).or_insert_with(|| {
-                let moves = |(instance, way): (&Instance, Action<NodeId>)| match way {
+                let moves = |(instance, instance_action): (&Instance, Action<NodeId>)| match instance_action {
                     Action::Moves(to) => Some((instance.id, to)),
-                    Action::Stays { .. } | Action::Not(_) => None,
+                    Action::Stays { .. } | Action::CannotMove(_) => None,
                 };
-                Chosen {
+                PlannedTargets {
                     order: at,
-                    owners: ways(view, liveness, member.id, mode).into_iter().filter_map(moves).collect(),
+                    owners: instance_actions(view, liveness, member.id, mode).into_iter().filter_map(moves).collect(),
                 }
             });
         }
@@ -59,74 +59,78 @@ impl Destinations {
     }
 }
 
-/// Returns what the evacuation of a member, which accepts no instances any more, does to those that it has.
-pub(super) fn ways<'a>(
+/// Returns the action for each instance on an evacuated member.
+pub(super) fn instance_actions<'a>(
     view: &'a ClusterState,
     liveness: &dyn Liveness,
     node: NodeId,
     mode: Mode,
 ) -> Vec<(&'a Instance, Action<NodeId>)> {
-    let instances: Vec<&Instance> = view.living_on(node).filter(|i| i.placement.moving().is_none()).collect();
-    let (mut capacities, requests) = Capacities::new(view, liveness, &instances);
+    let instances: Vec<&Instance> =
+        view.undeleted_instances_on(node).filter(|i| i.placement.moving().is_none()).collect();
+    let (mut chooser, requests) = TargetChooser::new(view, liveness, &instances);
     let all = instances.into_iter().zip(requests);
     all.map(|(instance, request)| {
         let planned = view.planned_member(instance);
-        (instance, action(view, instance, mode, || capacities.find(instance, &request?, planned)))
+        (instance, action(view, instance, mode, || chooser.find(instance, &request?, planned)))
     })
     .collect()
 }
 
-/// The members, with what instances need that leave theirs one after another.
-pub(super) struct Capacities<'a> {
-    board: Board<'a>,
+/// The remaining capacity of the members, while targets are chosen for one instance after another.
+pub(super) struct TargetChooser<'a> {
+    capacity: ClusterCapacity<'a>,
     /// The targets of instances that share storage volumes, by the first of each group.
     groups: BTreeMap<InstanceId, Result<NodeId, String>>,
 }
 
-impl<'a> Capacities<'a> {
-    /// Also returns what each of these instances needs of another member, or what binds it to its own.
+impl<'a> TargetChooser<'a> {
+    /// Also returns the placement request of each instance, or the reason why it cannot leave its member.
     pub(super) fn new(
         view: &'a ClusterState,
         liveness: &dyn Liveness,
         instances: &[&Instance],
     ) -> (Self, Vec<Result<Request, String>>) {
-        let requests: Vec<Result<Request, String>> = instances.iter().map(|i| elsewhere(view, i)).collect();
-        let able: Vec<Request> = requests.iter().flatten().cloned().collect();
-        (Capacities { board: Board::new(view, liveness, &able), groups: BTreeMap::new() }, requests)
+        let requests: Vec<Result<Request, String>> = instances.iter().map(|i| request_elsewhere(view, i)).collect();
+        let movable: Vec<Request> = requests.iter().flatten().cloned().collect();
+        (TargetChooser { capacity: ClusterCapacity::new(view, liveness, &movable), groups: BTreeMap::new() }, requests)
     }
 
     /// Returns the target member for an instance: `chosen` if it still has capacity, otherwise the best one.
-    ///
-    /// # Errors
-    /// Why no member can take it.
     pub(super) fn find(
         &mut self,
         instance: &Instance,
         request: &Request,
         chosen: Option<NodeId>,
     ) -> Result<NodeId, String> {
-        let Capacities { board, groups } = self;
-        let group = board.view.group_of(instance);
+        let TargetChooser { capacity, groups } = self;
+        let group = capacity.view.group_of(instance);
         if group.is_shared() {
-            let book = || book_group(board, &group.instances, chosen.or(request.near));
-            return groups.entry(group.first().id).or_insert_with(book).clone();
+            let allocate = || allocate_group(capacity, &group.instances, chosen.or(request.near));
+            return groups.entry(group.first().id).or_insert_with(allocate).clone();
         }
-        let is_free = |seat: &Seat<'_>| filter::check(board.view, seat, request).is_ok();
-        let kept = board.seats.iter().position(|seat| Some(seat.member.id) == chosen && is_free(seat));
+        let is_free = |candidate: &Candidate<'_>| filter::check(capacity.view, candidate, request).is_ok();
+        let kept =
+            capacity.candidates.iter().position(|candidate| Some(candidate.member.id) == chosen && is_free(candidate));
         let at = match kept {
             Some(at) => at,
-            None => choose(board, request).map_err(|why| why.to_string())?,
+            None => choose(capacity, request).map_err(|why| why.to_string())?,
         };
-        board.book(at, request);
-        Ok(board.seats[at].member.id)
+        capacity.allocate(at, request);
+        Ok(capacity.candidates[at].member.id)
     }
 }
 
 /// Returns one target for all `instances`: `preferred` if it has capacity.
-fn book_group(board: &mut Board<'_>, instances: &[&Instance], preferred: Option<NodeId>) -> Result<NodeId, String> {
+fn allocate_group(
+    capacity: &mut ClusterCapacity<'_>,
+    instances: &[&Instance],
+    preferred: Option<NodeId>,
+) -> Result<NodeId, String> {
     let refusal = |why: String| format!("the instances that share its storage volumes cannot move together: {why}");
-    let request = |i: &&Instance| elsewhere(board.view, i).map_err(|why| refusal(format!("{}: {why}", i.name)));
+    let request =
+        |i: &&Instance| request_elsewhere(capacity.view, i).map_err(|why| refusal(format!("{}: {why}", i.name)));
     let requests = instances.iter().map(request).collect::<Result<Vec<_>, _>>()?;
     let rank = |node| Some(u64::from(Some(node) != preferred));
-    group::book(board, &requests, rank).map_err(|reasons| refusal(reasons.join("; ")))
+    group::allocate(capacity, &requests, rank).map_err(|reasons| refusal(reasons.join("; ")))
 }

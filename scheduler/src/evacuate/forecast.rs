@@ -6,32 +6,32 @@ use basalt_model::member::Duty;
 use basalt_model::port::Liveness;
 use basalt_model::{ClusterState, InstanceId, NodeId};
 
-use super::action::{Action, cannot_return, runs_on};
-use super::capacity::ways;
-use super::{absence, runs};
+use super::action::{Action, cannot_return, stays_running};
+use super::capacity::instance_actions;
+use super::{offline_reason, runs};
 use crate::{Request, filter};
 
-/// Only both members know whether the memory of a virtual machine can be moved, and they find out when it is.
+/// Whether a VM can be migrated live is only known when source and target try it.
 const MAY_RESTART: &str = "it is shut down and restarted if live migration is not possible";
-/// What it has in memory is lost, so there is nothing left that could stay paused.
+/// The memory of the guest is lost, so it cannot stay paused.
 const RUNS_AGAIN: &str = "it is paused: it is shut down, and runs when it is started again";
 
 const STAYS_PAUSED: &str = "it stays paused, and keeps its memory";
 
-/// The volume can be copied for the last time only once all its users are down.
+/// The final copy of a shared volume needs all instances that use it to be stopped.
 const TOGETHER: &str = "it moves together with the instances that share its storage volumes";
 
-/// It was only stopped, and has stayed on its member.
+/// For a guest that the evacuation has only stopped on its member.
 const STARTS_AGAIN: &str = "it starts again";
 
 /// What happens to a guest.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Guest {
-    /// It runs on, even if it is moved. A virtual machine may have to be restarted for that: see [`Forecast::why`].
+    /// The guest keeps running, even if it is moved. A VM may still have to be restarted: see [`Forecast::why`].
     RunsOn,
-    /// It is stopped. If it is moved, it starts on the target.
+    /// The guest is stopped. If it is moved, it starts on the target.
     Stops,
-    /// It does not run.
+    /// The guest is not running.
     Down,
 }
 
@@ -49,64 +49,70 @@ pub struct Forecast {
 /// Returns what an evacuation of `node` would do to its instances. Each destination takes the earlier ones into account.
 /// Instances that are being moved already are left out.
 pub fn forecast(view: &ClusterState, liveness: &dyn Liveness, node: NodeId, mode: Mode) -> Vec<Forecast> {
-    // As the evacuation will find it: how far instances are apart depends on the members that accept some.
+    // Mark the member as evacuated, because the spread over failure domains depends on which members accept instances.
     let mut state = view.clone();
     if let Some(member) = state.members.get_mut(&node) {
         member.duty = Duty::Evacuated;
     }
-    let ways = ways(&state, liveness, node, mode);
-    ways.into_iter().map(|(instance, way)| foretell(&state, instance, way)).collect()
+    let instance_actions = instance_actions(&state, liveness, node, mode);
+    instance_actions
+        .into_iter()
+        .map(|(instance, instance_action)| forecast_action(&state, instance, instance_action))
+        .collect()
 }
 
 /// Returns what a restore of `node` would do to the instances that an evacuation has moved away or stopped.
 pub fn forecast_return(view: &ClusterState, node: NodeId) -> Vec<Forecast> {
     let present = view.instances.values().filter(|instance| instance.run.intent != Intent::Deleted);
-    present.filter_map(|instance| comeback(view, instance, node)).collect()
+    present.filter_map(|instance| forecast_instance_return(view, instance, node)).collect()
 }
 
-fn comeback(view: &ClusterState, instance: &Instance, node: NodeId) -> Option<Forecast> {
+fn forecast_instance_return(view: &ClusterState, instance: &Instance, node: NodeId) -> Option<Forecast> {
     let evacuation = instance.pending.evacuation.as_ref().filter(|evacuation| evacuation.origin == node)?;
     let (owner, _) = instance.placement.owner()?;
     if owner != node && view.online(owner) {
-        let way = cannot_return(view, instance, node).map_or(Action::Moves(node), Action::Not);
-        return Some(foretell(view, instance, way));
+        let instance_action = cannot_return(view, instance, node).map_or(Action::Moves(node), Action::CannotMove);
+        return Some(forecast_action(view, instance, instance_action));
     }
     let guest = if runs(instance) { Guest::RunsOn } else { Guest::Down };
     let why = if owner == node {
         (evacuation.starts && guest == Guest::Down).then(|| STARTS_AGAIN.to_owned())
     } else {
-        Some(absence(view, owner))
+        Some(offline_reason(view, owner))
     };
     Some(Forecast { id: instance.id, to: None, guest, why })
 }
 
 /// Explains why a running VM cannot continue on the member that it moves to.
-fn target_obstacle(view: &ClusterState, instance: &Instance, way: &Action<NodeId>) -> Option<String> {
-    let Action::Moves(to) = way else { return None };
-    let target = view.members.get(to).filter(|_| instance.spec.kind == Kind::VirtualMachine && runs(instance))?;
-    let why = filter::resumes(target, &Request::of(view, instance).live(view, instance, true)).err()?;
+fn target_obstacle(view: &ClusterState, instance: &Instance, instance_action: &Action<NodeId>) -> Option<String> {
+    let Action::Moves(to) = instance_action else { return None };
+    if instance.spec.kind != Kind::VirtualMachine || !runs(instance) {
+        return None;
+    }
+    let target = view.members.get(to)?;
+    let why = filter::check_vm_can_resume(target, &Request::of(view, instance).live(view, instance, true)).err()?;
     Some(format!("{}: {why}", target.name))
 }
 
-fn foretell(view: &ClusterState, instance: &Instance, way: Action<NodeId>) -> Forecast {
-    let volume = || view.volume_that_stops(instance, &instance.project, &instance.spec);
-    let blocker = view.live_migration_blocker(instance).or_else(volume).filter(|_| runs(instance));
+fn forecast_action(view: &ClusterState, instance: &Instance, instance_action: Action<NodeId>) -> Forecast {
+    let volume = || view.volume_live_migration_blocker(instance, &instance.project, &instance.spec);
+    let blocker = if runs(instance) { view.live_migration_blocker(instance).or_else(volume) } else { None };
     let blocker = view.group_of(instance).is_shared().then(|| TOGETHER.to_owned()).or(blocker);
-    let blocker = blocker.or_else(|| target_obstacle(view, instance, &way));
-    let guest = match &way {
+    let blocker = blocker.or_else(|| target_obstacle(view, instance, &instance_action));
+    let guest = match &instance_action {
         _ if !runs(instance) => Guest::Down,
-        Action::Moves(_) if runs_on(view, instance) && blocker.is_none() => Guest::RunsOn,
+        Action::Moves(_) if stays_running(view, instance) && blocker.is_none() => Guest::RunsOn,
         Action::Moves(_) | Action::Stays { .. } => Guest::Stops,
-        Action::Not(_) => Guest::RunsOn,
+        Action::CannotMove(_) => Guest::RunsOn,
     };
-    let (to, why) = match way {
+    let (to, why) = match instance_action {
         Action::Moves(to) if view.can_move_paused(instance) => (Some(to), Some(STAYS_PAUSED.to_owned())),
         Action::Moves(to) => {
             let may_restart = guest == Guest::RunsOn && instance.spec.kind == Kind::VirtualMachine;
             (Some(to), blocker.or_else(|| may_restart.then(|| MAY_RESTART.to_owned())))
         }
         Action::Stays { why, .. } => (None, why),
-        Action::Not(why) => (None, Some(why)),
+        Action::CannotMove(why) => (None, Some(why)),
     };
     let runs_again = guest == Guest::Stops && instance.phase() == Some(Phase::Frozen);
     let why = if runs_again {

@@ -4,12 +4,13 @@ use basalt_model::evacuation::{Evacuation, Stage};
 use basalt_model::instance::{Instance, Intent};
 use basalt_model::{Command, NodeId};
 
-use super::action::elsewhere;
-use super::capacity::Capacities;
-use super::{Down, Planner, stuck};
+use super::action::request_elsewhere;
+use super::capacity::TargetChooser;
+use super::{Planner, StopProgress, abandon_move};
 
 impl Planner<'_> {
-    /// Moves a stopped instance once the rest of its group is stopped, too. `ordered` is the member with the order.
+    /// Moves a stopped instance once the rest of its group is stopped, too. `ordered` is the member that is being
+    /// evacuated or restored.
     pub(super) fn depart_stopped(
         &self,
         instance: &Instance,
@@ -22,7 +23,7 @@ impl Planner<'_> {
         for other in group.instances.iter().filter(|other| other.id != instance.id) {
             match self.is_ready(other, evacuation.stage, ordered) {
                 Ok(is_down) => are_down &= is_down,
-                Err(why) => return Some(stuck(instance, evacuation, &why, self.now)),
+                Err(why) => return Some(abandon_move(instance, evacuation, &why, self.now)),
             }
         }
         if !are_down || group.first().id != instance.id {
@@ -31,11 +32,11 @@ impl Planner<'_> {
         let to = if returns {
             Some(ordered)
         } else if group.is_shared() {
-            let (mut capacities, _) = Capacities::new(self.view, self.liveness, &group.instances);
+            let (mut chooser, _) = TargetChooser::new(self.view, self.liveness, &group.instances);
             let chosen = self.destinations.of(ordered, instance.id);
-            match elsewhere(self.view, instance).and_then(|request| capacities.find(instance, &request, chosen)) {
+            match request_elsewhere(self.view, instance).and_then(|request| chooser.find(instance, &request, chosen)) {
                 Ok(to) => Some(to),
-                Err(why) => return Some(stuck(instance, evacuation, &why, self.now)),
+                Err(why) => return Some(abandon_move(instance, evacuation, &why, self.now)),
             }
         } else {
             self.destination(instance, ordered)
@@ -46,15 +47,15 @@ impl Planner<'_> {
     /// Whether another instance of a group is stopped for the same move. The error says that it never will be.
     fn is_ready(&self, other: &Instance, stage: Stage, ordered: NodeId) -> Result<bool, String> {
         let own = other.pending.evacuation.as_ref();
-        let is_concerned = stage != Stage::Returning || own.is_some_and(|own| own.origin == ordered);
+        let is_affected = stage != Stage::Returning || own.is_some_and(|own| own.origin == ordered);
         let order = self.view.members.get(&ordered).and_then(|member| member.order);
         let will_begin = order.is_some_and(|order| {
             own.is_none_or(|own| own.order != order.at && matches!(own.stage, Stage::Idle | Stage::Arrived))
         });
-        if other.run.intent == Intent::Deleted || is_concerned && will_begin {
+        if other.run.intent == Intent::Deleted || is_affected && will_begin {
             Ok(false)
-        } else if is_concerned && own.is_some_and(|own| own.stage == stage) {
-            Ok(matches!(self.down(other), Down::Yes))
+        } else if is_affected && own.is_some_and(|own| own.stage == stage) {
+            Ok(matches!(self.stop_progress(other), StopProgress::Stopped))
         } else {
             Err(format!("it shares a storage volume with instance {}, which could not be moved", other.name))
         }

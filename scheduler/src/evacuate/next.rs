@@ -1,4 +1,4 @@
-//! Which instances an order concerns, and whether they are next.
+//! Decides which instances an evacuation or restore affects, and whether their turn can begin.
 
 use basalt_model::evacuation::{Order, Task};
 use basalt_model::instance::{Instance, Placement};
@@ -8,13 +8,13 @@ use basalt_model::{ClusterState, Timestamp};
 /// Next action for one instance under an order.
 pub(super) enum Next {
     Nothing,
-    /// In progress.
+    /// The instance is busy with this order or another operation.
     Wait,
     Begin,
 }
 
 /// Returns what an evacuation of the member has to do for the instance.
-pub(super) fn empty(view: &ClusterState, member: &Member, order: Order, instance: &Instance) -> Next {
+pub(super) fn next_for_evacuation(view: &ClusterState, member: &Member, order: Order, instance: &Instance) -> Next {
     if instance.placement.moving_to(member.id).is_some() {
         return Next::Wait;
     }
@@ -23,7 +23,8 @@ pub(super) fn empty(view: &ClusterState, member: &Member, order: Order, instance
         Some(evacuation) if evacuation.under_way() && (here || evacuation.order == order.at) => return Next::Wait,
         Some(evacuation) if evacuation.order == order.at => return Next::Nothing,
         Some(_) | None if !here => return Next::Nothing,
-        // Callers waiting for its return must still be notified that it is here.
+        // A restore is still in progress for this instance, and its callers must first see that the instance has
+        // returned.
         Some(evacuation) if is_restoring(view, evacuation.order) => return Next::Wait,
         Some(_) | None => {}
     }
@@ -36,8 +37,8 @@ pub(super) fn empty(view: &ClusterState, member: &Member, order: Order, instance
 }
 
 /// Returns what a restore of the member has to do for the instance.
-pub(super) fn fill(view: &ClusterState, member: &Member, order: Order, instance: &Instance) -> Next {
-    // Another evacuation resumes there once its member is back, which may take indefinitely long.
+pub(super) fn next_for_restore(view: &ClusterState, member: &Member, order: Order, instance: &Instance) -> Next {
+    // The instance is on another member that is offline. Its evacuation there may never resume, so do not wait for it.
     let is_stuck = matches!(instance.placement, Placement::On { node, .. } if node != member.id && !view.online(node));
     match instance.pending.evacuation.as_ref().filter(|evacuation| evacuation.origin == member.id) {
         None => Next::Nothing,
@@ -48,8 +49,8 @@ pub(super) fn fill(view: &ClusterState, member: &Member, order: Order, instance:
     }
 }
 
-/// Whether the order that was given at `at` restores a member now.
+/// Whether the order that was given at `at` is a restore that is in progress on an online member.
 fn is_restoring(view: &ClusterState, at: Timestamp) -> bool {
-    let is_it = |order: Order| order.at == at && order.task == Task::Restore;
-    view.members.values().any(|member| view.online(member.id) && member.order.is_some_and(is_it))
+    let is_that_restore = |order: Order| order.at == at && order.task == Task::Restore;
+    view.members.values().any(|member| view.online(member.id) && member.order.is_some_and(is_that_restore))
 }

@@ -177,7 +177,7 @@ impl World {
                         }
                         Intent::Running => (Phase::Running, None),
                         Intent::Frozen => (Phase::Frozen, None),
-                        _ if name.starts_with("stubborn") && !instance.run.stop.force && instance.made() => {
+                        _ if name.starts_with("stubborn") && !instance.run.stop.force && instance.has_root_volume() => {
                             (Phase::Running, Some("it does not listen".to_owned()))
                         }
                         _ => (Phase::Stopped, None),

@@ -12,12 +12,12 @@
 //!  backup/volume/... or backup/volume.img                 a storage volume; *.bin: a stream of the file system
 //! ```
 //!
-//! Nothing is written beside the volume, in either direction: both ends are streams. **Invariants.** A file from outside
-//! is untrusted, and may have been made by anybody: the index is bounded, every name is checked, everything is created
-//! through [`basalt_storage::confined`] in a directory that nobody else knows, and what a stream of Btrfs says is done by [`btrfs`],
-//! never by a program with the host's rights. **Failure.** A file that is refused, or ends early, leaves nothing.
+//! No temporary file is written in either direction: both ends are streams. **Invariants.** An imported file is
+//! untrusted: the index has a size limit, every name is checked, everything is created through
+//! [`basalt_storage::confined`] in a private directory, and Btrfs streams are applied by [`btrfs`], never by a program
+//! with the host's privileges. **Failure.** A refused or truncated file leaves nothing behind.
 //!
-//! **Not here.** The meaning of the index: it is the caller's.
+//! **Not here.** The caller interprets the index.
 
 mod btrfs;
 mod layout;
@@ -38,16 +38,17 @@ pub use write::Export;
 use basalt_storage::image::pack::Fidelity;
 use basalt_storage::transfer::is_sent_xattr;
 
-/// All that belongs to a guest.
-const WHOLE: Fidelity = Fidelity { devices: true, xattr: is_sent_xattr, properties: true };
-/// What the files are called in errors.
+/// Preserves all properties of a guest's files.
+const FULL_FIDELITY: Fidelity = Fidelity { devices: true, xattr: is_sent_xattr, properties: true };
+/// How error messages name a backup file.
 const WHAT: &str = "backup";
-/// The driver whose streams are understood here, in any pool.
+/// The only storage driver whose native streams can be imported, into any pool.
 const BTRFS: &str = "btrfs";
 const INDEX: &str = "backup/index.yaml";
-/// Directory with the files of an instance's storage volumes. A member needs its size in advance, so they are in pieces.
+/// Directory with the backup files of an instance's storage volumes. They are split into pieces, because a tar member
+/// needs its size in advance.
 const ENCLOSED: &str = "backup/volumes";
-/// Most bytes in one of these pieces.
+/// Maximum size of one piece, in bytes.
 const MAX_PIECE: usize = 4 << 20;
 /// Copy of the configuration, next to the root of an instance.
 const CONFIG: &str = "backup.yaml";

@@ -87,7 +87,7 @@ impl Browser {
     async fn mount_points(&self, path: &Path) -> Result<Vec<PathBuf>, FileError> {
         let mut points: Vec<PathBuf> = self.mounts.iter().map(|(mount, _)| mount.path.clone()).collect();
         let (root, attached) = points.split_at_mut_checked(1).ok_or(FileError::NotFound)?;
-        // Resolving them would read the root disk, which this lookup does not need.
+        // Resolving the mount points would read the root disk, which this lookup does not need.
         if attached.iter().any(|point| path.starts_with(point)) {
             return Ok(points);
         }

@@ -7,17 +7,18 @@ use basalt_model::volume::{Origin as VolumeOrigin, Stage};
 use basalt_model::{ClusterState, Command, Epoch, InstanceId, NodeId, StateView, Timestamp};
 use basalt_pools::NEVER_ARRIVED;
 
-/// Deletes the throw-away instances and volumes with which a member tried a backup before it was killed or lost. Whether
-/// that is so depends on the member, and on when they were created.
-pub fn leftovers(view: &StateView, is_left: impl Fn(NodeId, Timestamp) -> bool, now: Timestamp) -> Vec<Command> {
+/// Returns the commands that delete the temporary instances and volumes of an interrupted trial restore. `is_abandoned`
+/// decides from the member and the creation time whether a trial was interrupted.
+pub fn leftovers(view: &StateView, is_abandoned: impl Fn(NodeId, Timestamp) -> bool, now: Timestamp) -> Vec<Command> {
     let instances = view.instances.values().filter(|found| {
         let member = instance::VOLATILE_VERIFIES.of(&found.spec.config);
-        member.is_some_and(|member| is_left(NodeId(member), found.created_at)) && found.run.intent != Intent::Deleted
+        member.is_some_and(|member| is_abandoned(NodeId(member), found.created_at))
+            && found.run.intent != Intent::Deleted
     });
     let instances = instances.map(|found| delete(found.id, now));
     let volumes = view.volumes.values().filter(|found| {
         let member = volume::VOLATILE_VERIFIES.of(&found.config);
-        member.is_some_and(|member| is_left(NodeId(member), found.created_at)) && found.holds_name()
+        member.is_some_and(|member| is_abandoned(NodeId(member), found.created_at)) && found.holds_name()
     });
     instances.chain(volumes.map(|found| Command::Volume(VolumeCommand::Delete { id: found.id }))).collect()
 }
@@ -26,13 +27,18 @@ pub fn leftovers(view: &StateView, is_left: impl Fn(NodeId, Timestamp) -> bool, 
 /// complete, which keeps everything, or reports a failure: then the instance is deleted, too.
 pub(crate) fn interrupted_restores(
     view: &StateView,
-    is_left: impl Fn(NodeId, Timestamp) -> bool,
+    is_abandoned: impl Fn(NodeId, Timestamp) -> bool,
     now: Timestamp,
 ) -> Vec<Command> {
     let mut commands = Vec::new();
-    for found in view.volumes.values().filter(|found| found.holds_name() && is_left(found.owner, found.created_at)) {
+    for found in view.volumes.values().filter(|found| found.holds_name() && is_abandoned(found.owner, found.created_at))
+    {
         let Some(id) = volume::VOLATILE_RESTORES.of(&found.config).map(InstanceId) else { continue };
-        if view.instances.get(&id).is_some_and(|instance| !instance.made() && instance.phase() == Some(Phase::Failed)) {
+        if view
+            .instances
+            .get(&id)
+            .is_some_and(|instance| !instance.has_root_volume() && instance.phase() == Some(Phase::Failed))
+        {
             commands.push(delete(id, now));
         }
         commands.push(Command::Volume(VolumeCommand::Delete { id: found.id }));
@@ -44,15 +50,17 @@ pub(crate) fn interrupted_restores(
 /// data, as with a recovered instance whose pool is unavailable. Also returns whether their owner has reported on all of them.
 pub(crate) fn without_content(
     state: &ClusterState,
-    is_left: impl Fn(NodeId, Timestamp) -> bool,
+    is_abandoned: impl Fn(NodeId, Timestamp) -> bool,
     now: Timestamp,
 ) -> (Vec<Command>, bool) {
     let mut commands = Vec::new();
     let mut is_settled = true;
-    for found in state.instances.values().filter(|found| found.spec.origin == Origin::External && !found.made()) {
+    for found in
+        state.instances.values().filter(|found| found.spec.origin == Origin::External && !found.has_root_volume())
+    {
         let Some((owner, Epoch(1))) = found.placement.owner() else { continue };
         let is_protected = instance::SECURITY_PROTECTION_DELETE.of(&found.spec.config);
-        if !is_left(owner, found.created_at) || is_protected || found.run.intent == Intent::Deleted {
+        if !is_abandoned(owner, found.created_at) || is_protected || found.run.intent == Intent::Deleted {
             continue;
         }
         is_settled &= found.phase() == Some(Phase::Failed);
@@ -62,7 +70,7 @@ pub(crate) fn without_content(
         }
     }
     let volumes = state.volumes.values().filter(|found| found.origin == VolumeOrigin::External);
-    for found in volumes.filter(|found| is_left(found.owner, found.created_at)) {
+    for found in volumes.filter(|found| is_abandoned(found.owner, found.created_at)) {
         is_settled &= found.stage != Stage::Pending;
         if matches!(&found.stage, Stage::Failed { reason } if reason.contains(NEVER_ARRIVED)) {
             commands.push(Command::Volume(VolumeCommand::Delete { id: found.id }));
@@ -87,7 +95,7 @@ mod tests {
 
     #[test]
     fn only_records_whose_content_never_arrived_are_deleted() {
-        let outcome = |failure: Option<&str>, is_left: bool| {
+        let outcome = |failure: Option<&str>, is_abandoned: bool| {
             let mut web = testing::instance("web");
             let mut data = testing::volume("default", "data");
             let epoch = Epoch(1);
@@ -109,7 +117,7 @@ mod tests {
             let mut state = ClusterState::default();
             state.instances.insert(web.id, web);
             state.volumes.insert(data.id, data);
-            let (commands, is_settled) = without_content(&state, |_, _| is_left, at);
+            let (commands, is_settled) = without_content(&state, |_, _| is_abandoned, at);
             (commands.len(), is_settled)
         };
         assert_eq!(outcome(None, true), (0, false));

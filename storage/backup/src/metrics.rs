@@ -27,9 +27,6 @@ pub struct BackupMetrics {
 
 impl BackupMetrics {
     /// Creates and registers the metrics.
-    ///
-    /// # Errors
-    /// A name is already registered: two members share one registry.
     pub fn register(registry: &Registry) -> prometheus::Result<Self> {
         let counter = |name, help| counter(registry, name, help);
         let gauge = |name: &str, help: &str, labels: &[&str]| -> prometheus::Result<IntGaugeVec> {
@@ -63,9 +60,9 @@ impl BackupMetrics {
         })
     }
 
-    /// Takes over the results of the last backups and trial restores.
+    /// Updates the gauges from the results of the last backups and trial restores.
     pub fn notify(&self, view: &ClusterState, me: NodeId) {
-        // Held throughout, as two tasks call this.
+        // The lock is held throughout, because two tasks call this.
         let last_good = self.last_good();
         self.succeeded_at.reset();
         self.verified.reset();

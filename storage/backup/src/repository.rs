@@ -1,7 +1,7 @@
-//! Backups of volumes in another place: encrypted, each with only what has changed since an earlier one.
+//! A repository of encrypted, incremental backups of volumes.
 //!
 //! ```text
-//!  basalt-vault                                   the first object: proves the key
+//!  basalt-vault                                   the marker object: proves the key
 //!  data/SERIES/GUID/c000000, c000001, ...         changes since the state that the backup builds on
 //!                  /d000000, ...                  description of the state, for the next ones to compare with
 //!                  /e000000, ...                  extent map of a disk, so that the next one reads only what has changed
@@ -9,23 +9,23 @@
 //!  damaged/SERIES/GUID                            a reader has found this backup damaged
 //!
 //!  save --compare with the description of a base--> changes --parts, compressed, sealed--> ObjectStore
-//!  restore --the whole one, then what builds on it--> Build
+//!  restore --the full backup, then its increments--> Build
 //! ```
 //!
-//! **Chains** follow the calendar: the first backup of a month is whole, the first of a week builds on that one, the first of
-//! a day on that of the week, and any other on that of the day. So each restore reads four at most, and the backups that
-//! retention keeps longest are those that others build on. States are known by their [`Guid`], which moves with a volume.
+//! **Chains** follow the calendar: the first backup of a month is a full backup, the first of a week is based on that
+//! one, the first of a day on that of the week, and any other on that of the day. So a restore reads at most four
+//! backups, and retention keeps the bases longest. States are identified by their [`Guid`], which moves with a volume.
 //! A description is enough to find the changes, so no snapshot is kept in the pool between two backups.
 //!
 //! **Invariants.** A backup is either complete or does not exist. A backup is never removed before those that depend on
 //! it. An object can only be opened with the key, and under its own name: modified, swapped and missing objects are
 //! detected. Every format is versioned.
 //!
-//! **Failure.** Each call can be repeated. What a killed one has left is removed by the next one for the same series, of
-//! which only one may run at a time. An object that is lost or damaged harms the backups that consist of it, and no others: new
-//! ones do not build on those.
+//! **Failure.** Each call can be repeated. The leftovers of a killed call are removed by the next call for the same
+//! series, of which only one may run at a time. A lost or damaged object affects only the backups that need it: new
+//! backups are not based on those.
 //!
-//! **Not here.** When backups are made, and how a place is reached: both are the node's.
+//! **Not here.** The node decides when backups are made, and how a store is reached.
 
 mod chain;
 mod damage;
@@ -51,13 +51,13 @@ pub use key::Key;
 pub use manifest::{Manifest, Saved};
 pub use save::{Draft, Source};
 
-/// The first object.
+/// Name of the marker object, which is written first and proves the key.
 const HEAD: &str = "basalt-vault";
 const OTHER_KEY: &str = "was made with another key: use the original key of these backups";
-/// Number of series whose newest manifest is tried if the first object does not prove the key.
-const TRIED: usize = 8;
+/// Number of series whose newest manifest is tried if the marker object does not prove the key.
+const MAX_KEY_PROBES: usize = 8;
 
-/// A place with backups, and the key to them. Clones are the same place.
+/// An object store with backups, and their key. Clones share the same store.
 #[derive(Debug, Clone)]
 pub struct Repository {
     store: Arc<dyn ObjectStore>,
@@ -65,10 +65,10 @@ pub struct Repository {
 }
 
 impl Repository {
-    /// Opens a place that holds backups. A directory whose disk is not mounted does not count as an empty one.
+    /// Opens an initialised repository. An empty store is an error, because its disk may just not be mounted.
     pub async fn open(store: Arc<dyn ObjectStore>, key: Key) -> Result<Self, Error> {
         let repository = Repository { store, key };
-        if repository.is_begun().await? {
+        if repository.is_initialised().await? {
             Ok(repository)
         } else {
             let why = "no Basalt data found: was it emptied, or is its disk not mounted?";
@@ -76,20 +76,20 @@ impl Repository {
         }
     }
 
-    /// Opens a place that holds backups of this key, or begins to use an empty one.
+    /// Opens a repository of this key, or initialises an empty store.
     pub async fn begin(store: Arc<dyn ObjectStore>, key: Key) -> Result<Self, Error> {
         let repository = Repository { store, key };
-        if repository.is_begun().await? {
+        if repository.is_initialised().await? {
             return Ok(repository);
         }
         repository.mark().await?;
-        // Somebody else may have begun at the same time, with another key.
+        // Verify the marker: another cluster may have initialised the store at the same time, with another key.
         Repository::open(repository.store, repository.key).await
     }
 
-    /// Whether the place is in use, with this key. If the first object is lost or damaged, the manifests prove the key: a
-    /// restore needs nothing else.
-    async fn is_begun(&self) -> Result<bool, Error> {
+    /// Whether the store is initialised with this key. If the marker object is lost or damaged, the manifests prove the
+    /// key: a restore needs nothing else.
+    async fn is_initialised(&self) -> Result<bool, Error> {
         let head = match self.store.get(HEAD).await {
             Ok(head) => self.key.open(HEAD, head).await,
             Err(error) => Err(error),
@@ -101,7 +101,7 @@ impl Repository {
         };
         match (self.opens_manifests().await?, error.kind()) {
             (Some(true), _) => {
-                // The place may be read-only, as after a disaster.
+                // The store may be read-only, as after a disaster.
                 if let Err(error) = self.mark().await {
                     tracing::warn!(error = basalt_runtime::chain(&error), "cannot repair a backup target");
                 }
@@ -120,7 +120,7 @@ impl Repository {
     /// Whether the key opens one of the newest manifests; `None` if there are no backups.
     async fn opens_manifests(&self) -> Result<Option<bool>, Error> {
         let mut found = None;
-        for series in self.series().await?.into_iter().take(TRIED) {
+        for series in self.series().await?.into_iter().take(MAX_KEY_PROBES) {
             if let Some(newest) = self.saved(series).await?.last() {
                 match self.fetch(&newest.object(series)).await? {
                     Ok(_) => return Ok(Some(true)),
@@ -146,7 +146,7 @@ impl Repository {
         Ok(all)
     }
 
-    /// What a backup says of itself.
+    /// Reads the manifest of a backup.
     pub async fn manifest(&self, series: VolumeId, saved: &Saved) -> Result<Manifest, Error> {
         let name = saved.object(series);
         let manifest = Manifest::decode(&self.read(&name).await?)?;
@@ -181,15 +181,15 @@ impl Repository {
         Ok(())
     }
 
-    /// The manifest goes first: without it there is no backup, whatever is left of the rest.
+    /// Removes a backup, starting with its manifest: without that, the backup does not exist, whatever data is left.
     async fn discard(&self, series: VolumeId, saved: &Saved) -> Result<(), Error> {
         self.store.remove(&saved.object(series)).await?;
         self.unmark(series, |guid| guid == saved.guid).await?;
         self.store.clear(&manifest::data(series, saved.guid)).await
     }
 
-    /// Whether the place can be reached.
-    async fn answers(&self) -> bool {
+    /// Whether the store can be reached.
+    async fn is_reachable(&self) -> bool {
         self.store.get(HEAD).await.map_or_else(|error| error.kind() == ErrorKind::NotFound, |_| true)
     }
 
@@ -213,7 +213,7 @@ impl Repository {
         };
         let why = match error.kind() {
             ErrorKind::NotFound => format!("{name} is missing"),
-            ErrorKind::Host if self.answers().await => {
+            ErrorKind::Host if self.is_reachable().await => {
                 format!("{name} cannot be read: {}", basalt_runtime::chain(&error))
             }
             ErrorKind::NoSpace | ErrorKind::Invalid | ErrorKind::Unsupported | ErrorKind::Busy | ErrorKind::Host => {

@@ -37,17 +37,17 @@ use crate::metrics::BackupMetrics;
 use crate::repository::{Repository, Saved, Source, belongs_to, volume_series};
 use crate::targets::BackupTargets;
 
-/// Number of backups that are sent at the same time.
-const AT_ONCE: usize = 2;
+/// Maximum number of concurrent backups.
+const MAX_CONCURRENT_BACKUPS: usize = 2;
 /// Unit of the delays between retries, and the longest delay of the metrics.
 const PAUSE: Duration = Duration::from_secs(1);
-/// How often a backup is begun if its target cannot be reached.
-const TRIES: u32 = 3;
+/// Number of attempts of a backup if its target cannot be reached.
+const MAX_ATTEMPTS: u32 = 3;
 
 /// A volume, and the target that it is sent to.
 type Key = (VolumeId, BackupTargetName);
 
-/// The task of this member.
+/// The task that sends this member's backups.
 #[derive(Debug)]
 pub struct Sender {
     pub cluster: Arc<dyn Cluster>,
@@ -59,13 +59,13 @@ pub struct Sender {
     pub describe: fn(&StateView, &Backup) -> Option<Index>,
 }
 
-/// A backup whose snapshot was taken, and the volume that it is of.
+/// A backup whose snapshot has been taken.
 #[derive(Debug)]
 struct PendingBackup<'a> {
-    /// Names it in the target.
+    /// The id of its series in the target.
     series: VolumeId,
     backup: &'a Backup,
-    /// Those of the instance's storage volumes, from the same moment.
+    /// The backups of the instance's storage volumes, from the same moment.
     volumes: Vec<&'a Backup>,
 }
 
@@ -100,7 +100,7 @@ impl Sender {
         loop {
             let view = self.cluster.view();
             for (key, id, snapshot) in due(&view, self.cluster.standing().me) {
-                if busy.len() < AT_ONCE && busy.insert(key.clone()) {
+                if busy.len() < MAX_CONCURRENT_BACKUPS && busy.insert(key.clone()) {
                     runs.push(self.finish(key, id, snapshot).boxed());
                 }
             }
@@ -140,12 +140,13 @@ impl Sender {
         loop {
             if let Ok(view) = self.cluster.linearizable().await {
                 let me = self.cluster.standing().me;
-                let is_left =
+                let is_abandoned =
                     |member: NodeId, created_at: Timestamp| member == me && created_at < self.backup_targets.since;
                 let now = self.clock.now();
-                let (empty, mut is_done) = without_content(&view, is_left, now);
+                let (empty, mut is_done) = without_content(&view, is_abandoned, now);
                 for command in
-                    [empty, leftovers(&view, is_left, now), interrupted_restores(&view, is_left, now)].concat()
+                    [empty, leftovers(&view, is_abandoned, now), interrupted_restores(&view, is_abandoned, now)]
+                        .concat()
                 {
                     match self.cluster.propose(command).await {
                         // A volume is in use until its instance is gone.
@@ -162,7 +163,7 @@ impl Sender {
         }
     }
 
-    /// Brings a run to its end, and reports that.
+    /// Sends a backup if its snapshot was taken, and reports the result to the cluster.
     async fn finish(&self, key: Key, id: SnapshotId, snapshot: Result<(), String>) -> Key {
         let outcome = match snapshot {
             Ok(()) => self.try_to_send(&key, id).await.map_err(|error| chain(&error)),
@@ -173,7 +174,7 @@ impl Sender {
         volumes.extend(self.cluster.view().group_volumes(key.0, id).iter().map(|part| part.volume));
         let failed = outcome.err();
         if failed.is_none() {
-            // Before the report, after which the snapshots are removed.
+            // This must precede the report, after which the snapshots are removed.
             self.keep_bases(&key, id).await;
         }
         if let Some(why) = &failed {
@@ -205,7 +206,7 @@ impl Sender {
         let mut tries = 1;
         loop {
             match self.send(key, id).await {
-                Err(error) if error.kind() == ErrorKind::Host && tries < TRIES => {
+                Err(error) if error.kind() == ErrorKind::Host && tries < MAX_ATTEMPTS => {
                     tracing::info!(volume = %key.0, backup_target = %key.1, error = chain(&error), "retrying the backup");
                 }
                 ended => return ended,
@@ -219,7 +220,7 @@ impl Sender {
         let backup_target = self.backup_targets.open(&key.1).await?;
         let view = self.cluster.view();
         let (source, volumes) = self.sources(&view, key, id).await?;
-        // Also before the backup, which may need the space.
+        // Prune before the backup, too, because it may need the space.
         if let Err(error) = self.prune(&view, &backup_target, key, source.guid).await {
             tracing::warn!(backup_target = %key.1, error = chain(&error), "cannot remove old backups");
         }
@@ -246,9 +247,9 @@ impl Sender {
         let progress = Progress::new();
         let draft = tokio::select! {
             draft = backup_target.save_group(source, volumes, &progress) => draft?,
-            () = self.given_up(key, id) => {
+            () = self.until_cancelled(key, id) => {
                 backup_target.remove_incomplete(source.series, source.guid).await;
-                return Err(over(key));
+                return Err(cancelled_error(key));
             }
         };
         // `None`: this member was killed right after it had completed the backup.
@@ -260,7 +261,7 @@ impl Sender {
         })?;
         if PendingBackup::find(&fresh, key, id, self.cluster.standing().me).is_none() {
             backup_target.abandon(draft).await?;
-            return Err(over(key));
+            return Err(cancelled_error(key));
         }
         let saved = backup_target.complete_group(draft, volumes).await?;
         self.metrics.bytes.inc_by(saved.bytes);
@@ -272,14 +273,15 @@ impl Sender {
 
     /// Opens the snapshot of a backup, and those of its storage volumes.
     async fn sources(&self, view: &StateView, key: &Key, id: SnapshotId) -> Result<(Source, Vec<Source>), Error> {
-        let wanted = PendingBackup::find(view, key, id, self.cluster.standing().me).ok_or_else(|| over(key))?;
+        let wanted =
+            PendingBackup::find(view, key, id, self.cluster.standing().me).ok_or_else(|| cancelled_error(key))?;
         let guid = Guid::from(id);
         let mut volumes = Vec::new();
-        let mut subject = (self.describe)(view, wanted.backup).ok_or_else(|| over(key))?;
+        let mut subject = (self.describe)(view, wanted.backup).ok_or_else(|| cancelled_error(key))?;
         for (backup, listed) in wanted.volumes.iter().zip(&mut subject.volumes) {
             let series = volume_series(wanted.series, backup.volume);
             listed.id = format!("{series}.{guid}");
-            let subject = (self.describe)(view, backup).ok_or_else(|| over(key))?;
+            let subject = (self.describe)(view, backup).ok_or_else(|| cancelled_error(key))?;
             volumes.push(self.source(view, backup, series, guid, subject).await?);
         }
         Ok((self.source(view, wanted.backup, wanted.series, guid, subject).await?, volumes))
@@ -298,17 +300,18 @@ impl Sender {
         let pool = view.pool_of(volume).ok_or_else(|| Error::not_found(format!("the pool of volume {volume}")))?;
         let store = self.pools.get(&pool).map_err(|why| failed("open its pool", why.into()))?;
         let subject = serde_json::to_value(subject).map_err(|error| failed("describe it", error.into()))?;
-        // Held only meanwhile: a backup may take hours, in which the volume can be changed, and deleted. Then it is given up.
+        // The lock is held only while the snapshot is opened. A backup may take hours, and is abandoned if the volume
+        // is replaced or deleted meanwhile.
         let held = self.pools.lock(volume).read().await;
         let tree = store.snapshots.view(volume, Point::Snapshot(backup.id)).await?;
         drop(held);
-        let changed = self.changed_blocks(&store, (volume, backup.id), &tree, series).await;
+        let changed = self.changed_blocks(&store, volume, backup.id, &tree, series).await;
         let tree = tree.with_changed_blocks(changed);
         Ok(Source { series, guid, at: backup.created_at, state: State { view: Arc::new(tree), live: false }, subject })
     }
 
     /// Waits until a backup is not wanted any more, or has to be sent by another member.
-    async fn given_up(&self, key: &Key, id: SnapshotId) {
+    async fn until_cancelled(&self, key: &Key, id: SnapshotId) {
         let mut view = self.cluster.view();
         while PendingBackup::find(&view, key, id, self.cluster.standing().me).is_some() {
             view = self.cluster.changed_since(view.version).await;
@@ -329,16 +332,16 @@ impl Sender {
         match saved.base {
             Some(_) => Ok(()),
             None => {
-                let is_over = |series: VolumeId| {
+                let is_retired = |series: VolumeId| {
                     !view.series.values().any(|known| known.id == series || belongs_to(series, known.id))
                 };
-                backup_target.tidy(self.clock.now(), is_over).await
+                backup_target.tidy(self.clock.now(), is_retired).await
             }
         }
     }
 }
 
-/// Returns the runs that this member has to bring to their end, the oldest first, and whether their snapshots were taken.
+/// Returns the runs that this member must finish, oldest first, each with the result of its snapshot.
 fn due(view: &StateView, me: NodeId) -> Vec<(Key, SnapshotId, Result<(), String>)> {
     let current = view.series.iter().filter_map(|(key, series)| Some((key, series.current?)));
     let ours = current.filter(|(key, _)| view.volume_owner(key.0) == Some(me));
@@ -349,17 +352,19 @@ fn due(view: &StateView, me: NodeId) -> Vec<(Key, SnapshotId, Result<(), String>
                 Some(Stage::Pending) => return None,
                 Some(Stage::Ready) => Ok(()),
                 Some(Stage::Failed { reason }) => Err(format!("cannot take a snapshot: {reason}")),
-                Some(Stage::Deleting | Stage::Receiving | Stage::Former) | None => Err(over(key).to_string()),
+                Some(Stage::Deleting | Stage::Receiving | Stage::Former) | None => {
+                    Err(cancelled_error(key).to_string())
+                }
             };
             Some((key.clone(), id, snapshot))
         })
         .collect();
-    // Ids begin with the time.
+    // Snapshot ids begin with a timestamp.
     due.sort_by_key(|(_, id, _)| *id);
     due
 }
 
-fn over(key: &Key) -> Error {
+fn cancelled_error(key: &Key) -> Error {
     let why =
         "was moved, replaced or deleted, or an attached volume or its backup target was, before the backup completed";
     Error::Invalid { what: format!("volume {}", key.0), why: why.into() }

@@ -1,4 +1,4 @@
-//! The port to a place that keeps objects under names: a directory, a store on the network.
+//! The interface of object stores: a directory, or a store on the network.
 
 #[cfg(test)]
 pub(crate) mod conformance;
@@ -12,18 +12,18 @@ use basalt_storage::Error;
 use bytes::Bytes;
 
 /// Largest object, in bytes.
-pub const LARGEST: usize = 9 << 20;
+pub const MAX_OBJECT_SIZE: usize = 9 << 20;
 
-/// A place for objects. `conformance` defines its behaviour.
+/// A store of named objects. `conformance` defines its behaviour.
 ///
 /// Names are relative paths of letters, digits, dots and hyphens. Calls for different names may run at the same time, and
 /// each can be repeated: a reply that was lost does no harm.
 #[async_trait]
 pub trait ObjectStore: Send + Sync + Debug {
-    /// Stores an object, in place of the one that has this name. All or nothing, and it survives a crash.
+    /// Stores or replaces an object, atomically and durably.
     async fn put(&self, name: &str, object: Bytes) -> Result<(), Error>;
 
-    /// Reads an object of at most [`LARGEST`] bytes. A missing one is [`Error::NotFound`].
+    /// Reads an object of at most [`MAX_OBJECT_SIZE`] bytes. A missing one is [`Error::NotFound`].
     async fn get(&self, name: &str) -> Result<Bytes, Error>;
 
     /// Names in a directory, of objects and further directories. A missing directory is an empty one.
@@ -39,5 +39,5 @@ pub trait ObjectStore: Send + Sync + Debug {
     fn begin_transfer(&self) {}
 }
 
-/// What the place is called in errors.
+/// How error messages name the store.
 pub(crate) const WHAT: &str = "backup target";

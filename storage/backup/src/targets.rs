@@ -1,9 +1,9 @@
 //! Backup targets as this member reaches them, and the task that sends its volumes there.
 //!
 //! ```text
-//!  state: Series { current } --sender--> snapshot of the volume --Vault::save--> directory | other member | S3 store
+//!  state: Series { current } --sender--> snapshot of the volume -----save------> directory | other member | S3 store
 //!                                              '--retention, then End { failed }--> state
-//!  /etc/basalt/backup/TARGET.key, TARGET.s3 ---> Repositories::open
+//!  /etc/basalt/backup/TARGET.key, TARGET.s3 ---> BackupTargets::open
 //! ```
 //! **Keys** are files of the operator, the same on each member that has something to back up. They are read for each run, so
 //! that a new login is in use at once, and never leave the member.
@@ -41,7 +41,7 @@ pub struct BackupTargets {
     pub stores: Stores,
     /// Directory with the operator's files.
     pub keys: PathBuf,
-    /// When this program was started: what it tried backups with before that is of no use any more.
+    /// When this agent started. Temporary objects of trial restores from before then are leftovers.
     pub since: Timestamp,
 }
 
@@ -57,7 +57,7 @@ impl BackupTargets {
         Repository::open(self.store(target).await?, secret::key(&self.keys, name).await?).await
     }
 
-    /// Tells the cluster what a target has of the series of a volume. Returns whether that was recorded.
+    /// Records in the cluster state what a target holds of a volume's series. Returns whether that succeeded.
     pub(crate) async fn record_contents(&self, key: &(VolumeId, BackupTargetName), contents: Option<Contents>) -> bool {
         if self.cluster.view().feature_level < LEVEL_11 {
             return false;
@@ -75,15 +75,12 @@ impl BackupTargets {
         let key =
             view.series.iter().find(|(key, known)| key.1 == *name && is_affected(known)).map(|(key, _)| key.clone());
         if let Some(key) = key {
-            // Otherwise, the hourly check finds the change.
+            // If this fails, the hourly check finds the change.
             self.record_contents(&key, None).await;
         }
     }
 
-    /// Opens a target that the cluster does not know yet, and begins to use its place if that is empty.
-    ///
-    /// # Errors
-    /// As for [`BackupTargets::open`].
+    /// Opens a target that the cluster does not know yet, and initialises its store if that is empty.
     pub async fn begin(&self, target: &Target) -> Result<Repository, Error> {
         Repository::begin(self.store(target).await?, secret::key(&self.keys, &target.name).await?).await
     }

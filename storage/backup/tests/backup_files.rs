@@ -56,7 +56,7 @@ fn plain() -> PoolName {
 
 async fn restore(store: &Store, file: Vec<u8>, to: &NewVolume, contents: &Contents) -> Result<(), Error> {
     let file = BackupFile::open(Box::new(Cursor::new(file))).await?;
-    file.restore((store, "pool plain"), to, contents, &Progress::new()).await
+    file.restore(store, "pool plain", to, contents, &Progress::new()).await
 }
 
 fn contents(subject: Subject, snapshots: &[&str]) -> Contents {
@@ -256,7 +256,8 @@ impl Native for Recorded {
     async fn send(
         &self,
         _: VolumeId,
-        (base, _): (Option<SnapshotId>, SnapshotId),
+        base: Option<SnapshotId>,
+        _: SnapshotId,
         out: &mut (dyn AsyncWrite + Send + Unpin),
         _: &Progress,
     ) -> Result<(), Error> {

@@ -1,4 +1,4 @@
-//! The list of a disk's layers. Everything here blocks.
+//! The list of a disk's layers. All functions in this module do blocking I/O.
 
 use std::fs::File;
 use std::io::{self, Write};
@@ -10,7 +10,7 @@ use rustix::process::{Flock, FlockOffsetType, FlockType, fcntl_getlk};
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
-/// Name of the list, in the directory of the layers.
+/// Name of the file that lists the layers, in the same directory as the layer files.
 pub(crate) const LIST: &str = "list.json";
 const NEW_LIST: &str = "list.json.new";
 /// QEMU locks this byte of a file that it may write to.
@@ -23,7 +23,7 @@ const INCOMPATIBLE_FEATURES: usize = 72;
 const HEADER: usize = 80;
 const EXTERNAL_DATA_FILE: u64 = 1 << 2;
 /// QEMU's own limit for the first-level table, in bytes.
-const LARGEST_L1: u64 = 32 << 20;
+const MAX_L1_BYTES: u64 = 32 << 20;
 
 /// The format of a layer. Only the lowest one can be raw.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -34,7 +34,7 @@ pub enum Format {
 }
 
 impl Format {
-    /// QEMU's name for it.
+    /// Returns QEMU's name for the format.
     pub fn as_str(self) -> &'static str {
         match self {
             Format::Raw => "raw",
@@ -53,12 +53,12 @@ pub struct Layer {
 }
 
 impl Layer {
-    /// A layer with a new id.
+    /// Creates a layer with a random id.
     pub fn new(format: Format, size: u64) -> Self {
         Layer { id: Uuid::new_v4(), format, size }
     }
 
-    /// The name of its file.
+    /// Returns the name of the layer's file.
     pub fn file_name(&self) -> String {
         format!("{}.{}", self.id, self.format.as_str())
     }
@@ -67,7 +67,7 @@ impl Layer {
 /// The layers of a disk.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Chain {
-    /// Holds the files and the list.
+    /// The directory that contains the layer files and the list.
     pub directory: PathBuf,
     /// The layers below the top one, lowest first.
     pub lower: Vec<Layer>,
@@ -75,7 +75,7 @@ pub struct Chain {
 }
 
 impl Chain {
-    /// Returns the chain of these layers, lowest first, if there are any.
+    /// Builds a chain from `layers`, lowest first. Returns `None` if `layers` is empty.
     pub fn of(directory: &Path, layers: &[Layer]) -> Option<Self> {
         let (top, lower) = layers.split_last()?;
         Some(Chain { directory: directory.to_owned(), lower: lower.to_vec(), top: *top })
@@ -109,7 +109,7 @@ impl Chain {
         self.directory.join(layer.file_name())
     }
 
-    /// Removes the files that it does not list.
+    /// Removes the files in the directory that do not belong to the chain.
     pub fn remove_unlisted(&self) -> io::Result<()> {
         let listed: Vec<String> = self.layers().iter().map(Layer::file_name).chain([LIST.to_owned()]).collect();
         for entry in fs::read_dir(&self.directory)? {
@@ -121,7 +121,7 @@ impl Chain {
         Ok(())
     }
 
-    /// Whether a program of QEMU has one of these layers open for writing.
+    /// Whether a QEMU process has one of these layers open for writing.
     pub fn has_writer(&self, layers: &[Layer]) -> io::Result<bool> {
         let typ = FlockType::WriteLock;
         let offset_type = FlockOffsetType::Set;
@@ -134,8 +134,8 @@ impl Chain {
         Ok(false)
     }
 
-    /// Refuses layers that refer to a data file. Programs open the chain as root, and QEMU, which has dropped its
-    /// privileges by the time that it writes, could have named any file of the host.
+    /// Refuses layers that refer to an external data file. The chain is opened as root, and an unprivileged QEMU
+    /// process could have written the name of any host file into a layer's header.
     pub fn check(&self) -> io::Result<()> {
         block_in_place(|| {
             for layer in self.layers().iter().filter(|layer| layer.format == Format::Qcow2) {
@@ -155,7 +155,7 @@ impl Chain {
         }
         let file = File::open(self.path(&self.top))?;
         let header = header(&file)?;
-        let length = (field::<4>(&header, L1_ENTRIES) * 8).min(LARGEST_L1);
+        let length = (field::<4>(&header, L1_ENTRIES) * 8).min(MAX_L1_BYTES);
         let mut table = vec![0; usize::try_from(length).map_err(io::Error::other)?];
         file.read_exact_at(&mut table, field::<8>(&header, L1_OFFSET))?;
         Ok(table.iter().all(|byte| *byte == 0))
@@ -167,7 +167,7 @@ fn header(file: &File) -> io::Result<[u8; HEADER]> {
     file.read_exact_at(&mut header, 0).map(|()| header)
 }
 
-/// The big-endian number of `N` bytes at an offset.
+/// Reads a big-endian number of `N` bytes at offset `at`.
 fn field<const N: usize>(header: &[u8; HEADER], at: usize) -> u64 {
     header[at..at + N].iter().fold(0, |number, byte| (number << 8) | u64::from(*byte))
 }

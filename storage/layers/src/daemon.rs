@@ -1,4 +1,4 @@
-//! `qemu-storage-daemon`, which presents a chain as a raw file, and merges layers. These futures also block.
+//! Runs `qemu-storage-daemon` to export a chain as a raw file and to merge layers. The futures also do blocking I/O.
 
 use std::fs::File;
 use std::io;
@@ -16,13 +16,14 @@ use crate::chain::LIST;
 use crate::{Cache, Chain, Format};
 
 const PROGRAM: &str = "qemu-storage-daemon";
-/// The daemon ignores the end of its input, and would outlive a killed agent. If it fails, `cat` has to end too.
+/// Sends `quit` when standard input closes, because the daemon ignores end of file and would outlive a killed agent. If
+/// the daemon fails, `kill 0` also ends `cat`.
 const SCRIPT: &str =
     r#"{ echo '{"execute":"qmp_capabilities"}'; cat; echo '{"execute":"quit"}'; } | { "$@" || kill 0; }"#;
-/// A daemon runs as long as its disk is read.
+/// Effectively unlimited: a daemon runs for as long as its disk is being read.
 const DEADLINE: Duration = Duration::from_secs(365 * 24 * 3600);
 
-/// A running daemon that has opened its files. Dropping it kills it.
+/// A running daemon that has opened its files. The process is killed on drop.
 #[derive(Debug)]
 struct Daemon {
     process: Streaming,
@@ -30,21 +31,26 @@ struct Daemon {
 }
 
 impl Daemon {
-    /// Starts a daemon on a chain, with more arguments.
-    async fn start(runner: &dyn CommandRunner, chain: &Chain, writable: bool, more: &[String]) -> io::Result<Self> {
+    /// Starts a daemon on a chain, with additional command-line arguments.
+    async fn start(
+        runner: &dyn CommandRunner,
+        chain: &Chain,
+        writable: bool,
+        extra_args: &[String],
+    ) -> io::Result<Self> {
         chain.check()?;
         let nodes = chain.nodes(writable, Cache::default()).0;
-        // Options take effect in order, so the monitor answers only after all others have succeeded.
+        // Options take effect in order, so the monitor answers only after all other options have succeeded.
         let command = Invocation::new("sh")
             .args(["-c", SCRIPT, "sh", PROGRAM])
             .args(nodes.iter().flat_map(|node| ["--blockdev".to_owned(), node.to_string()]))
-            .args(more)
+            .args(extra_args)
             .args(["--chardev", "stdio,id=monitor", "--monitor", "chardev=monitor"])
             .deadline(DEADLINE);
         let mut process = runner.stream(command).await.map_err(io::Error::other)?;
         let output = BufReader::new(process.stdout.take().ok_or(io::ErrorKind::BrokenPipe)?).lines();
         let mut daemon = Daemon { process, output };
-        match daemon.until(|message| message.get("return").is_some()).await {
+        match daemon.read_until(|message| message.get("return").is_some()).await {
             Ok(()) => Ok(daemon),
             Err(error) => daemon.quit().await.and(Err(error)),
         }
@@ -55,8 +61,8 @@ impl Daemon {
         input.write_all(format!("{command}\n").as_bytes()).await
     }
 
-    /// Reads messages until one is `wanted`. A message with an error fails, whether it is an answer or an event.
-    async fn until(&mut self, wanted: impl Fn(&Value) -> bool) -> io::Result<()> {
+    /// Reads QMP messages until one satisfies `wanted`. Fails on any response or event that reports an error.
+    async fn read_until(&mut self, wanted: impl Fn(&Value) -> bool) -> io::Result<()> {
         loop {
             let line = self.output.next_line().await?.ok_or(io::ErrorKind::UnexpectedEof)?;
             let message: Value = serde_json::from_str(&line)?;
@@ -69,12 +75,12 @@ impl Daemon {
         }
     }
 
-    /// Waits until it has closed its files.
+    /// Ends the daemon and waits until it has closed its files.
     async fn quit(self) -> io::Result<()> {
         self.process.wait().await.map_err(|error| match error.stderr().trim() {
             "" => io::Error::other(error),
-            // The command line, with every layer, would hide the reason.
-            said => io::Error::other(said),
+            // Report only stderr: the command line lists every layer and would bury the reason.
+            stderr => io::Error::other(stderr),
         })
     }
 }
@@ -105,19 +111,20 @@ impl Export {
         });
         let daemon = Daemon::start(runner, chain, writable, &["--export".to_owned(), export.to_string()]).await?;
         let file = open(mountpoint);
-        // The open file keeps the export alive, and no mount remains to be cleaned up. This also fails if the daemon has
-        // mounted it in another namespace, and the file is the empty mountpoint.
+        // The open file keeps the export alive, and no mount remains to be cleaned up. The unmount also detects, by
+        // failing, that the daemon has mounted the export in another namespace and `file` is only the empty mount
+        // point.
         block_in_place(|| umount2(mountpoint, MntFlags::MNT_DETACH))?;
         Ok(Export { file: file?, daemon: Some(daemon) })
     }
 
-    /// A path for this program and its children. Not being that of a regular file, it also keeps callers from comparing
-    /// inodes, which are the same for all exports.
+    /// Returns a path to the export that is valid for this process and its children. The path is not a regular file,
+    /// which keeps callers from comparing inode numbers: all exports have the same one.
     pub fn path(&self) -> PathBuf {
         format!("/proc/{}/fd/{}", std::process::id(), self.file.as_raw_fd()).into()
     }
 
-    /// Waits until its layers are closed.
+    /// Closes the export and waits until the layer files are closed.
     pub async fn close(self) -> io::Result<()> {
         drop(self.file);
         match self.daemon {
@@ -129,7 +136,8 @@ impl Export {
 
 /// Copies all but the lowest `keep` layers of a chain into its top layer.
 pub async fn stream(runner: &dyn CommandRunner, chain: &Chain, keep: usize) -> io::Result<()> {
-    // QEMU insists on writing a name into the header. Programs that follow it find no disk there.
+    // QEMU always writes a backing file name into the header. Name the list, so that a program that follows the name
+    // finds no disk.
     let job = json!({
         "job-id": "merge", "device": chain.top.top_name(), "base-node": chain.frozen_name(keep), "backing-file": LIST,
     });
@@ -139,9 +147,9 @@ pub async fn stream(runner: &dyn CommandRunner, chain: &Chain, keep: usize) -> i
     let mut daemon = Daemon::start(runner, chain, true, &[]).await?;
     let streamed = async {
         daemon.send(json!({ "execute": "block-stream", "arguments": job })).await?;
-        daemon.until(|message| message["event"] == "BLOCK_JOB_COMPLETED").await?;
+        daemon.read_until(|message| message["event"] == "BLOCK_JOB_COMPLETED").await?;
         daemon.send(json!({ "execute": "blockdev-reopen", "arguments": { "options": [node] }, "id": "flush" })).await?;
-        daemon.until(|message| message["id"] == "flush").await
+        daemon.read_until(|message| message["id"] == "flush").await
     };
     let streamed = streamed.await;
     daemon.quit().await.and(streamed)

@@ -1,6 +1,6 @@
 //! Chooses the frozen layers to merge.
 //!
-//! To bound the cost, a layer is rewritten only if those above it amount to half its size. Layers that could be merged
+//! To bound the cost, a layer is rewritten only if the layers above it amount to half its size. Mergeable layers
 //! therefore take at most twice the space of the lowest one.
 
 use std::collections::HashMap;
@@ -12,17 +12,18 @@ use uuid::Uuid;
 
 use crate::{Chain, Layer};
 
-/// With this many layers, the upper half is merged even though snapshots keep their own: each layer slows down reads.
-pub const MOST_LAYERS: usize = 32;
+/// At this chain length, the upper half is merged even if snapshots still use those layers, because each layer slows
+/// down reads.
+pub const MAX_LAYERS: usize = 32;
 
-/// What is known of a layer's file.
+/// Allocated size and hard link count of a layer's file.
 #[derive(Debug, Clone, Copy)]
 struct Usage {
     bytes: u64,
     links: u64,
 }
 
-/// The chains of one volume: its own first, then those of its snapshots.
+/// The chains of one volume: the current chain first, then the chains of its snapshots.
 #[derive(Debug)]
 pub struct Family {
     chains: Vec<Vec<Layer>>,
@@ -47,7 +48,8 @@ impl Family {
         layers.iter().filter_map(|layer| self.usage.get(&layer.id)).map(|usage| usage.bytes).sum()
     }
 
-    /// Whether nothing needs `lower` without `upper` on it, and merging the two would release both files.
+    /// Whether every chain that has one of the two layers has `upper` directly on `lower`, and no other volume links to
+    /// their files. A merge then frees both files.
     fn are_inseparable(&self, lower: &Layer, upper: &Layer) -> bool {
         let with = |layer: &Layer| self.chains.iter().filter(|chain| chain.contains(layer)).count() as u64;
         let pairs = self.chains.iter().filter(|chain| chain.windows(2).any(|pair| pair == [*lower, *upper])).count();
@@ -66,7 +68,7 @@ impl Family {
         range
     }
 
-    /// The index of a chain, and the layers in it to merge next.
+    /// Returns the index of a chain and the range of its layers to merge next, if any.
     pub fn next_merge(&self) -> Option<(usize, Range<usize>)> {
         for (index, chain) in self.chains.iter().enumerate() {
             let frozen = if index == 0 { chain.len() - 1 } else { chain.len() };
@@ -78,8 +80,8 @@ impl Family {
                 }
             }
         }
-        let own = self.chains.first().filter(|own| own.len() >= MOST_LAYERS)?;
-        // Not the lowest layer, which is usually the image.
-        Some((0, self.extend(own, MOST_LAYERS / 2..own.len() - 1, |next| next > 0)))
+        let own = self.chains.first().filter(|own| own.len() >= MAX_LAYERS)?;
+        // Exclude the lowest layer, which is usually the image.
+        Some((0, self.extend(own, MAX_LAYERS / 2..own.len() - 1, |next| next > 0)))
     }
 }

@@ -1,4 +1,4 @@
-//! Disks that consist of qcow2 layers, for the pool, which decides when they change, and for QEMU's driver.
+//! Disks that consist of qcow2 layers. Used by the pool, which decides when the layers change, and by the QEMU driver.
 //!
 //! ```text
 //!   layers/list.json      the chain, lowest layer first; replaced atomically, and only by the pool
@@ -7,9 +7,9 @@
 //!          <id>.qcow2     the top layer, which receives all writes. Snapshots have none
 //! ```
 //!
-//! **Invariants.** A frozen layer never changes. Programs get the whole chain with each format, so that nothing is probed
-//! and no file name in a header is followed. A new top layer is listed before QEMU gets it: while it is empty, the chain
-//! has the same content even if QEMU still writes to the layer below.
+//! **Invariants.** A frozen layer never changes. QEMU's programs are given the whole chain with explicit formats, so
+//! they probe no format and follow no backing file name in a header. A new top layer is listed before QEMU opens it:
+//! while it is empty, the chain has the same content even if QEMU still writes to the layer below.
 
 mod chain;
 mod daemon;
@@ -24,23 +24,23 @@ use basalt_runtime::BoxError;
 
 pub use chain::{Chain, Format, Layer};
 pub use daemon::{Export, stream};
-pub use family::{Family, MOST_LAYERS};
+pub use family::{Family, MAX_LAYERS};
 pub use nodes::{Cache, is_layer_node};
 
 /// The engine whose running guests have layers open.
 #[async_trait]
 pub trait Engine: Send + Sync + Debug {
-    /// Switches the guest of a root volume to the layers that are listed now. Idempotent. A guest that starts meanwhile
-    /// also gets these.
+    /// Switches the guest of a root volume to the currently listed layers. Idempotent. A guest that starts concurrently
+    /// also gets these layers.
     async fn follow(&self, volume: VolumeId) -> Result<Followed, BoxError>;
 }
 
 /// The state of a volume's guest after [`Engine::follow`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Followed {
-    /// It uses the listed layers, or is not running.
+    /// The guest uses the listed layers, or is not running.
     Current,
-    /// Its memory was saved, and it cannot switch layers until it resumes. The listed top layer is flushed, and the guest
-    /// will then write to it again.
+    /// The guest's memory was saved, and the guest cannot switch layers until it resumes. The listed top layer is
+    /// flushed, and the guest will write to that layer again after it resumes.
     Suspended,
 }

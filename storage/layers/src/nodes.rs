@@ -1,4 +1,4 @@
-//! Layers as nodes of QEMU's block graph. Names follow from the layers, so a restarted agent recognises the nodes.
+//! Layers as nodes of QEMU's block graph. Node names are derived from layer ids, so a restarted agent recognises them.
 
 use serde_json::{Value, json};
 
@@ -18,7 +18,7 @@ pub struct Cache {
 }
 
 impl Cache {
-    /// The option `cache` of a node.
+    /// Returns the value of a node's `cache` option.
     pub fn options(self) -> Value {
         json!({ "direct": self.direct, "no-flush": self.no_flush })
     }
@@ -35,37 +35,37 @@ pub fn is_layer_node(name: &str) -> bool {
     [FROZEN, TOP, FILE].iter().any(|prefix| name.starts_with(prefix))
 }
 
-/// QEMU accepts 31 characters.
+/// Builds a node name within QEMU's limit of 31 characters.
 fn name(prefix: &str, id: u128) -> String {
     format!("{prefix}{:024x}", id >> 32)
 }
 
 impl Layer {
-    /// The name of its node while it is writable.
+    /// Returns the name of the layer's format node while the layer is writable.
     pub fn top_name(&self) -> String {
         name(TOP, self.id.as_u128())
     }
 
-    /// The name of the node of its file then.
+    /// Returns the name of the layer's file node while the layer is writable.
     pub fn file_node_name(&self) -> String {
         name(FILE, self.id.as_u128())
     }
 
-    /// The node of its writable file. It is separate from the format's node, which then can be reopened alone: QEMU has
+    /// Returns the writable file node. It is defined separately so that the format node can be reopened alone: QEMU has
     /// no permission to open the file again.
     pub fn file_node(&self, filename: &str, cache: Cache) -> Value {
         let mut node = cache.file(filename);
         node["node-name"] = self.file_node_name().into();
         node["discard"] = "unmap".into();
         if self.format == Format::Qcow2 {
-            // Writes that extend the file complete synchronously, and then the native AIO of QEMU 10.0 recurses: a series of
-            // them overflows its stack.
+            // Writes that extend the file complete synchronously, and then the native AIO of QEMU 10.0 recurses: a
+            // series of them overflows its stack.
             node["aio"] = "threads".into();
         }
         node
     }
 
-    /// Its writable node, on that of its file and on the node `backing`.
+    /// Returns the writable format node, which refers to the layer's file node and to the node named `backing`.
     pub fn top_node(&self, backing: Option<String>, cache: Cache) -> Value {
         let node = json!({
             "node-name": self.top_name(), "read-only": false, "discard": "unmap", "file": self.file_node_name(),
@@ -77,7 +77,7 @@ impl Layer {
         node["driver"] = self.format.as_str().into();
         node["cache"] = cache.options();
         if self.format == Format::Qcow2 {
-            // Even if it is null, which overrides the header.
+            // Set even if null, which overrides the backing file name in the header.
             node["backing"] = backing.into();
         }
         node
@@ -85,8 +85,8 @@ impl Layer {
 }
 
 impl Chain {
-    /// The name of the read-only node for the lowest `count` layers, if there are any. It depends on all of them, because
-    /// a merge changes what is below a layer.
+    /// Returns the name of the read-only node for the lowest `count` layers, or `None` if `count` is 0. The name
+    /// depends on all these layers, because a merge changes the backing chain of a layer.
     pub fn frozen_name(&self, count: usize) -> Option<String> {
         let ids = self.layers().into_iter().take(count).map(|layer| layer.id.as_u128());
         ids.reduce(|all, id| all ^ id).map(|ids| name(FROZEN, ids))
@@ -101,7 +101,7 @@ impl Chain {
         self.lower.get(index).unwrap_or(&self.top).with_format(node, self.frozen_name(index), cache)
     }
 
-    /// All nodes for a command line, each after those that it refers to, and the name of the last one.
+    /// Returns all nodes for a command line in dependency order, and the name of the topmost node.
     pub fn nodes(&self, writable: bool, cache: Cache) -> (Vec<Value>, String) {
         let filename = |layer: &Layer| self.path(layer).to_string_lossy().into_owned();
         let frozen = |(index, layer)| self.frozen_node(index, &filename(layer), cache);

@@ -1,4 +1,5 @@
-//! Changes of an open pool that may fail, made before the cluster learns of them: a larger loop file, mount options.
+//! Changes to an open pool that can fail, and so are made before the cluster state is updated: growing the loop file
+//! and changing mount options.
 
 use std::time::Duration;
 
@@ -10,7 +11,7 @@ use tokio::time::timeout;
 
 use crate::{Pools, Slot, config_of};
 
-/// How long the pool may be busy with being opened or checked.
+/// How long to wait for the pool's lock, which is held while the pool is opened or checked.
 const TIMEOUT: Duration = Duration::from_secs(30);
 
 impl Pools {
@@ -19,7 +20,7 @@ impl Pools {
     /// # Errors
     /// The pool is not on a loop file, or is larger already.
     pub async fn grow(&self, me: NodeId, name: &PoolName, size: u64) -> Result<(), Error> {
-        // Nobody removes the pool meanwhile, and no other size comes between.
+        // The lock excludes the removal of the pool and concurrent size changes.
         let _guard = self.exclusive(name).await?;
         let Some(Slot::Open(_, pool)) = self.slots().get(name).cloned() else {
             return Err(Error::NotFound { what: format!("pool {name}") });
@@ -29,7 +30,7 @@ impl Pools {
         basalt_storage::grow_pool(&self.host, name, pool.kind, &config).await
     }
 
-    /// Mounts an open pool with other options. One that is not open gets them when it is opened.
+    /// Remounts an open pool with new options. A pool that is not open gets the options when it is opened.
     ///
     /// # Errors
     /// The kernel refuses the options.
@@ -48,7 +49,7 @@ impl Pools {
     }
 }
 
-/// Returns the command that enlarges a pool on a member, if it is on a loop file of Basalt's own there.
+/// Returns the CLI command that enlarges a pool on a member, if the pool is on a loop file that Basalt manages there.
 pub fn command(view: &ClusterState, pool: &Pool, me: NodeId) -> Option<String> {
     let member = view.members.get(&me)?;
     let version = member.announced.storage_drivers.get(pool.kind.as_str()).map(String::as_str);
@@ -65,7 +66,7 @@ mod tests {
     use basalt_model::testing;
 
     use super::*;
-    use crate::is_same;
+    use crate::is_same_definition;
 
     #[test]
     fn a_pool_that_has_grown_is_not_opened_again() {
@@ -74,8 +75,8 @@ mod tests {
             let member_config = [(NodeId(1), testing::map(&[(key, value)]))].into();
             Pool { member_config, ..held.clone() }
         };
-        assert!(is_same(&held, &with("size", "2GiB")));
-        assert!(!is_same(&held, &with("source", "/srv")));
+        assert!(is_same_definition(&held, &with("size", "2GiB")));
+        assert!(!is_same_definition(&held, &with("source", "/srv")));
     }
 
     #[test]

@@ -1,41 +1,43 @@
-//! How fast a pool fills, and when space must be freed. Pure.
+//! Estimates how fast a pool fills and decides when to warn about free space. Does no I/O.
 
 use std::collections::VecDeque;
 use std::time::{Duration, Instant};
 
-/// Time between two samples, and how far they go back.
-const SAMPLE: Duration = Duration::from_secs(5 * 60);
+/// Interval between samples, and how long samples are kept.
+const SAMPLE_INTERVAL: Duration = Duration::from_secs(5 * 60);
 const WINDOW: Duration = Duration::from_secs(6 * 3600);
-/// Shortest time that says anything about growth.
-const RECENT: Duration = Duration::from_secs(3600);
+/// Shortest period from which a growth rate is computed.
+const MIN_RATE_PERIOD: Duration = Duration::from_secs(3600);
 const DAY: u64 = 24 * 3600;
-/// A pool is low on space from the first of these percentages, and each further one is reported again.
-const STEPS: [u64; 3] = [10, 5, 2];
-/// How many more percent must be free to clear the condition. Otherwise it would be reported with every other file.
-const SLACK: u64 = 2;
+/// Warning thresholds in percent of free space. Crossing each one produces a new warning.
+const LOW_SPACE_PERCENTS: [u64; 3] = [10, 5, 2];
+/// Hysteresis in percentage points, so that the warning does not flap when free space is near a threshold.
+const HYSTERESIS_PERCENT: u64 = 2;
 
 /// Free space of one pool over time.
 #[derive(Debug, Default)]
 pub(super) struct Growth {
     /// Free bytes, oldest first.
     samples: VecDeque<(Instant, u64)>,
-    /// Less than this percentage is free.
+    /// The lowest threshold that free space has fallen below, in percent.
     low: Option<u64>,
-    /// It will be full soon.
+    /// Whether the pool will be full soon at the current rate.
     soon: bool,
 }
 
 impl Growth {
-    /// Adds what is free now.
-    pub(super) fn add(&mut self, at: Instant, (free, total): (u64, u64)) {
-        if self.samples.back().is_none_or(|(last, _)| at.duration_since(*last) >= SAMPLE) {
+    /// Records a measurement and updates the warning state.
+    pub(super) fn add(&mut self, at: Instant, free: u64, total: u64) {
+        if self.samples.back().is_none_or(|(last, _)| at.duration_since(*last) >= SAMPLE_INTERVAL) {
             self.samples.push_back((at, free));
             self.samples.retain(|(then, _)| at.duration_since(*then) <= WINDOW);
         }
         let below = |percent: u64| u128::from(free) * 100 < u128::from(total) * u128::from(percent);
-        let low = STEPS.into_iter().rev().find(|step| below(*step));
+        let low = LOW_SPACE_PERCENTS.into_iter().rev().find(|step| below(*step));
         self.low = match self.low {
-            Some(held) if low.is_none_or(|low| low > held) && below(held + SLACK) => Some(held),
+            Some(previous) if low.is_none_or(|low| low > previous) && below(previous + HYSTERESIS_PERCENT) => {
+                Some(previous)
+            }
             Some(_) | None => low,
         };
         let days = if self.soon { 2 } else { 1 };
@@ -43,20 +45,21 @@ impl Growth {
         self.soon = rate > 0 && below(50) && free / rate < days * DAY;
     }
 
-    /// Returns by how many bytes a second the pool fills. One large file does not count as growth for long.
+    /// Returns the fill rate in bytes per second: the lower of the recent and the overall rate, so that a single large
+    /// write does not count as growth for long.
     pub(super) fn rate(&self) -> u64 {
         let Some((now, free)) = self.samples.back() else { return 0 };
         let since = |(then, before): &(Instant, u64)| {
             let seconds = now.duration_since(*then).as_secs();
             before.saturating_sub(*free) / seconds.max(1)
         };
-        let old = |sample: &&(Instant, u64)| now.duration_since(sample.0) >= RECENT;
+        let old = |sample: &&(Instant, u64)| now.duration_since(sample.0) >= MIN_RATE_PERIOD;
         let recent = self.samples.iter().rev().find(old).map(since);
         let all = self.samples.front().map(since);
         recent.and_then(|recent| all.map(|all| all.min(recent))).unwrap_or(0)
     }
 
-    /// Says why the pool needs more space. The text stays the same while nothing changes much.
+    /// Returns the warning about low space, if any. The text has no exact figures, so it rarely changes.
     pub(super) fn warning(&self) -> Option<String> {
         let soon = "it will be full within a day at the current rate";
         match (self.low, self.soon) {
@@ -78,8 +81,8 @@ mod tests {
     fn fill(growth: &mut Growth, start: Instant, free: impl IntoIterator<Item = u64>) -> Instant {
         let mut at = start;
         for free in free {
-            growth.add(at, (free * GIB, 1000 * GIB));
-            at += SAMPLE;
+            growth.add(at, free * GIB, 1000 * GIB);
+            at += SAMPLE_INTERVAL;
         }
         at
     }
@@ -98,7 +101,7 @@ mod tests {
             (120, None),
             (19, Some(2)),
         ] {
-            growth.add(now, (free * GIB, 1000 * GIB));
+            growth.add(now, free * GIB, 1000 * GIB);
             assert_eq!(growth.warning(), reported.map(|percent| format!("Less than {percent}% is free")), "{free}");
         }
     }

@@ -17,29 +17,30 @@ use crate::growth::Growth;
 use crate::metrics::PoolMetrics;
 use crate::space::PoolSpace;
 
-/// Time between two checks of the figures.
+/// Interval at which the space measurements are read and due health checks are started.
 const TICK: Duration = Duration::from_secs(5);
-/// Time between two looks at one pool. They may take one part in `SHARE` of the time.
-const PAUSE: Duration = Duration::from_secs(30);
-const SHARE: u32 = 50;
-const LONGEST: Duration = Duration::from_secs(600);
-/// A pool that needs longer for a look hangs.
-const HANGS: Duration = Duration::from_secs(300);
+/// The pause between two health checks of a pool is the duration of the last check times `PAUSE_FACTOR`, within these
+/// limits.
+const MIN_CHECK_PAUSE: Duration = Duration::from_secs(30);
+const PAUSE_FACTOR: u32 = 50;
+const MAX_CHECK_PAUSE: Duration = Duration::from_secs(600);
+/// A pool whose health check takes longer is reported as not responding.
+const CHECK_TIMEOUT: Duration = Duration::from_secs(300);
 
-/// What is worth reporting about a pool.
+/// The result of a pool's health checks.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Health {
-    /// What is wrong with its disks.
+    /// Description of a fault of the pool's disks.
     pub fault: Option<String>,
-    /// Why it needs more space.
+    /// Warning about low free space.
     pub filling: Option<String>,
-    /// Whether its file and those of the other pools can grow by more than their disk can spare.
+    /// Whether the loop files of this and other pools can grow by more than their file system has available.
     pub is_overcommitted: bool,
     /// How many volumes the cluster does not know.
     pub unknown: usize,
 }
 
-/// Returns the complete volumes that nobody in this cluster has made or deleted.
+/// Returns the complete volumes that this cluster has neither created nor deleted.
 pub fn unknown(state: &ClusterState, found: Vec<FoundVolume>) -> impl Iterator<Item = FoundVolume> {
     found.into_iter().filter(|volume| volume.complete && !state.may_remove(volume.id, volume.epoch))
 }
@@ -53,20 +54,20 @@ pub struct PoolWatch {
     pub metrics: PoolMetrics,
 }
 
-/// What is known of one pool.
+/// Monitoring state of one pool.
 #[derive(Debug, Default)]
-struct Watched {
+struct PoolMonitor {
     growth: Growth,
-    /// Start of the look that has not ended yet.
-    asked: Option<Instant>,
-    /// Earliest time of the next one.
+    /// Start time of the running health check.
+    check_started: Option<Instant>,
+    /// Earliest start time of the next health check.
     next: Option<Instant>,
-    /// What the last one has found.
-    found: Option<Found>,
+    /// Result of the last health check.
+    found: Option<CheckResult>,
 }
 
 #[derive(Debug, Clone, Default)]
-struct Found {
+struct CheckResult {
     fault: Option<String>,
     unknown: usize,
     is_overcommitted: bool,
@@ -78,26 +79,26 @@ impl PoolWatch {
         let mut tick = tokio::time::interval(TICK);
         tick.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
         let mut watched = BTreeMap::new();
-        let mut looks = FuturesUnordered::new();
+        let mut checks = FuturesUnordered::new();
         loop {
-            // Cancelling any arm loses nothing: pending answers stay in `looks`.
+            // Cancelling any arm loses nothing: running checks stay in `checks`.
             tokio::select! {
                 () = shutdown.cancelled() => return,
-                Some((name, found)) = looks.next() => end(&mut watched, &name, found),
+                Some((name, found)) = checks.next() => finish_check(&mut watched, &name, found),
                 _ = tick.tick() => {
-                    for (name, store) in self.follow(&mut watched) {
+                    for (name, store) in self.record_space(&mut watched) {
                         let cluster = Arc::clone(&self.cluster);
                         let state_dir = self.pools.host().state_dir.clone();
-                        looks.push(async move { (name.clone(), look(&*cluster, &name, &store, state_dir).await) });
+                        checks.push(async move { (name.clone(), check_pool(&*cluster, &name, &store, state_dir).await) });
                     }
                 }
             }
-            self.notify(&watched);
+            self.publish(&watched);
         }
     }
 
-    /// Takes over the figures of all open pools. Returns those to look at now.
-    fn follow(&self, watched: &mut BTreeMap<PoolName, Watched>) -> Vec<(PoolName, Store)> {
+    /// Records the space measurements of all open pools. Returns the pools that are due for a health check.
+    fn record_space(&self, watched: &mut BTreeMap<PoolName, PoolMonitor>) -> Vec<(PoolName, Store)> {
         let now = Instant::now();
         let open = self.pools.open();
         let space = self.space.all();
@@ -111,17 +112,17 @@ impl PoolWatch {
         let mut due = Vec::new();
         for (name, store) in open {
             let pool = watched.entry(name.clone()).or_default();
-            if let Some(figures) = space.get(name.as_str()) {
-                pool.growth.add(now, *figures);
-                self.metrics.set_space(&name, *figures, pool.growth.rate());
+            if let Some(&(free, total)) = space.get(name.as_str()) {
+                pool.growth.add(now, free, total);
+                self.metrics.set_space(&name, free, total, pool.growth.rate());
             }
-            match pool.asked {
-                Some(since) if now.duration_since(since) > HANGS => {
+            match pool.check_started {
+                Some(since) if now.duration_since(since) > CHECK_TIMEOUT => {
                     pool.found.get_or_insert_default().fault = Some("it is not responding".into());
                 }
                 Some(_) => {}
                 None if pool.next.is_none_or(|next| next <= now) => {
-                    pool.asked = Some(now);
+                    pool.check_started = Some(now);
                     due.push((name, store));
                 }
                 None => {}
@@ -130,25 +131,25 @@ impl PoolWatch {
         due
     }
 
-    /// Publishes what is known of pools that were looked at.
-    fn notify(&self, watched: &BTreeMap<PoolName, Watched>) {
+    /// Publishes the health of all pools that have been checked.
+    fn publish(&self, watched: &BTreeMap<PoolName, PoolMonitor>) {
         let health = watched.iter().filter_map(|(name, pool)| {
-            let Found { fault, unknown, is_overcommitted } = pool.found.clone()?;
+            let CheckResult { fault, unknown, is_overcommitted } = pool.found.clone()?;
             Some((name.clone(), Health { fault, unknown, is_overcommitted, filling: pool.growth.warning() }))
         });
         let health: BTreeMap<PoolName, Health> = health.collect();
         for (name, health) in &health {
             self.metrics.set_health(name, health.fault.is_none(), health.unknown);
         }
-        self.pools.health.send_if_modified(|held| {
-            let is_new = *held != health;
-            *held = health;
+        self.pools.health.send_if_modified(|published| {
+            let is_new = *published != health;
+            *published = health;
             is_new
         });
     }
 }
 
-async fn look(cluster: &dyn Cluster, name: &PoolName, store: &Store, state_dir: PathBuf) -> Found {
+async fn check_pool(cluster: &dyn Cluster, name: &PoolName, store: &Store, state_dir: PathBuf) -> CheckResult {
     // A file that cannot be read is reported as a fault of its pool.
     let overcommitted = spawn_blocking("measure pool files", move || overcommitted_pools(&state_dir)).await;
     let is_overcommitted = matches!(overcommitted, Ok(Ok(pools)) if pools.contains(name));
@@ -160,12 +161,12 @@ async fn look(cluster: &dyn Cluster, name: &PoolName, store: &Store, state_dir: 
         Ok(found) => (unknown(&view, found).count(), None),
         Err(error) => (0, Some(chain(&error))),
     };
-    Found { fault: fault.unwrap_or_else(|error| Some(chain(&error))).or(failed), unknown, is_overcommitted }
+    CheckResult { fault: fault.unwrap_or_else(|error| Some(chain(&error))).or(failed), unknown, is_overcommitted }
 }
 
-fn end(watched: &mut BTreeMap<PoolName, Watched>, name: &PoolName, found: Found) {
+fn finish_check(watched: &mut BTreeMap<PoolName, PoolMonitor>, name: &PoolName, found: CheckResult) {
     let Some(pool) = watched.get_mut(name) else { return };
-    let took = pool.asked.take().map(|since| since.elapsed()).unwrap_or_default();
-    pool.next = Some(Instant::now() + (took * SHARE).clamp(PAUSE, LONGEST));
+    let took = pool.check_started.take().map(|since| since.elapsed()).unwrap_or_default();
+    pool.next = Some(Instant::now() + (took * PAUSE_FACTOR).clamp(MIN_CHECK_PAUSE, MAX_CHECK_PAUSE));
     pool.found = Some(found);
 }

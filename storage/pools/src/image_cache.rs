@@ -32,26 +32,26 @@ pub trait Fetch: Send + Sync + std::fmt::Debug {
 pub struct ImageCache {
     pub store: ImageStore,
     fetch: Arc<dyn Fetch>,
-    /// One lock per piece of work: a second caller waits, and then finds the work done.
-    busy: KeyedLocks<Work>,
+    /// Serialises work on the same image: a second caller waits, and then finds the work done.
+    locks: KeyedLocks<LockKey>,
     /// Images that were uploaded or fetched but are not in the replicated state yet; the sweep spares them.
-    pending: Mutex<BTreeMap<Fingerprint, Awaited>>,
+    pending: Mutex<BTreeMap<Fingerprint, PendingImage>>,
 }
 
-/// Piece of work: an image's files, or its unpacked copy in a pool.
-type Work = (Fingerprint, Option<PoolName>);
+/// Lock key: an image's files (`None`), or its unpacked copy in a pool.
+type LockKey = (Fingerprint, Option<PoolName>);
 
 /// Files whose image is not in the replicated state yet.
 #[derive(Debug)]
-struct Awaited {
+struct PendingImage {
     since: Instant,
     /// Projects that already had an image with these files. The awaited image belongs to another project.
-    had: BTreeSet<ProjectName>,
+    earlier_owners: BTreeSet<ProjectName>,
 }
 
-impl Awaited {
-    fn is_over(&self, fingerprint: &Fingerprint, view: &StateView) -> bool {
-        owners(view, fingerprint).any(|owner| !self.had.contains(owner))
+impl PendingImage {
+    fn is_registered(&self, fingerprint: &Fingerprint, view: &StateView) -> bool {
+        owners(view, fingerprint).any(|owner| !self.earlier_owners.contains(owner))
     }
 }
 
@@ -59,8 +59,8 @@ fn owners<'a>(view: &'a StateView, fingerprint: &'a Fingerprint) -> impl Iterato
     view.images.keys().filter(move |id| id.name == *fingerprint).map(|id| &id.project)
 }
 
-/// Whether the unpacked copy of an image takes space that no quota covers. A tenant is charged only for the packed files, and
-/// for the root disks that are made from them.
+/// Whether the unpacked copy of an image takes space that no quota covers. A tenant is charged only for the packed
+/// files, and for the root disks that are made from them.
 fn is_uncharged(view: &StateView, me: NodeId, pool: &PoolName, fingerprint: &Fingerprint) -> bool {
     let has_quota = |project: &Project| {
         restriction::restricted(project)
@@ -69,7 +69,7 @@ fn is_uncharged(view: &StateView, me: NodeId, pool: &PoolName, fingerprint: &Fin
     let is_of_tenant = |image: &Image| view.projects.get(image.charged_to()).is_some_and(has_quota);
     let uses = |user: &Instance| {
         matches!(&user.spec.origin, instance::Origin::Image(origin) if origin == fingerprint)
-            && (user.made() || !user.settled())
+            && (user.has_root_volume() || !user.settled())
             && view.root_pool(&user.project, &user.spec).as_ref() == Some(pool)
     };
     let mut images = view.images.values().filter(|image| image.fingerprint == *fingerprint).peekable();
@@ -78,44 +78,44 @@ fn is_uncharged(view: &StateView, me: NodeId, pool: &PoolName, fingerprint: &Fin
     images.peek().is_some() && images.all(is_of_tenant) && !is_used()
 }
 
-/// How long files wait for their image. An image that is not in the replicated state by then never will be: its
-/// operation has failed.
-const PENDING: Duration = Duration::from_secs(900);
+/// How long the files of a pending image are protected. If the image is not in the replicated state by then, the
+/// operation that adds it has failed.
+const PENDING_TIMEOUT: Duration = Duration::from_secs(900);
 
 impl ImageCache {
     /// Creates a cache that keeps images in `store` and gets missing ones through `fetch`.
     pub fn new(store: ImageStore, fetch: Arc<dyn Fetch>) -> Self {
-        ImageCache { store, fetch, busy: KeyedLocks::default(), pending: Mutex::default() }
+        ImageCache { store, fetch, locks: KeyedLocks::default(), pending: Mutex::default() }
     }
 
     /// Protects `fingerprint` from the sweep until the image is added to a project that does not have it in `view`.
     pub fn protect(&self, fingerprint: Fingerprint, view: &StateView) {
-        let had = owners(view, &fingerprint).cloned().collect();
-        self.pending().insert(fingerprint, Awaited { since: Instant::now(), had });
+        let earlier_owners = owners(view, &fingerprint).cloned().collect();
+        self.pending().insert(fingerprint, PendingImage { since: Instant::now(), earlier_owners });
     }
 
-    /// Ends the protection of files that do not become an image after all: a project already had it, or may have no
-    /// more.
+    /// Ends the protection of files that will not become an image, because the project already has the image or has
+    /// reached its limit.
     pub fn release(&self, fingerprint: &Fingerprint) {
         self.pending().remove(fingerprint);
     }
 
     /// Ends the protection of images that the replicated state now has: they may be swept once they are removed there.
-    pub fn known(&self, view: &StateView) {
-        self.pending().retain(|fingerprint, awaited| !awaited.is_over(fingerprint, view));
+    pub fn release_registered(&self, view: &StateView) {
+        self.pending().retain(|fingerprint, entry| !entry.is_registered(fingerprint, view));
     }
 
-    fn pending(&self) -> std::sync::MutexGuard<'_, BTreeMap<Fingerprint, Awaited>> {
+    fn pending(&self) -> std::sync::MutexGuard<'_, BTreeMap<Fingerprint, PendingImage>> {
         self.pending.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Returns the lock to hold while making or removing an image's files, or its copy in `pool`.
     fn lock(&self, fingerprint: &Fingerprint, pool: Option<&PoolName>) -> Arc<tokio::sync::Mutex<()>> {
-        self.busy.of((fingerprint.clone(), pool.cloned()))
+        self.locks.of((fingerprint.clone(), pool.cloned()))
     }
 
     /// Takes all locks of an image in order to remove it; `None` if any of them is in use.
-    fn idle(&self, fingerprint: &Fingerprint, pools: &[PoolName]) -> Option<Vec<OwnedMutexGuard<()>>> {
+    fn try_lock_all(&self, fingerprint: &Fingerprint, pools: &[PoolName]) -> Option<Vec<OwnedMutexGuard<()>>> {
         let all = std::iter::once(None).chain(pools.iter().map(Some));
         all.map(|pool| self.lock(fingerprint, pool).try_lock_owned().ok()).collect()
     }
@@ -128,7 +128,7 @@ impl ImageCache {
         online: impl Fn(NodeId) -> bool,
     ) -> Result<ImageFiles, StepError> {
         let fingerprint = &image.fingerprint;
-        let _one = self.lock(fingerprint, None).lock_owned().await;
+        let _guard = self.lock(fingerprint, None).lock_owned().await;
         if let Some(files) = self.store.get(fingerprint).await? {
             return Ok(files);
         }
@@ -161,8 +161,8 @@ impl ImageCache {
         store: &Store,
         fingerprint: &'a Fingerprint,
     ) -> Result<Origin<'a>, StepError> {
-        // Even if the pool has it: `evict` may have decided before the instance existed.
-        let _one = self.lock(fingerprint, Some(pool)).lock_owned().await;
+        // Lock even if the pool has the image: `evict` may have decided to remove it before the instance existed.
+        let _guard = self.lock(fingerprint, Some(pool)).lock_owned().await;
         if !store.images.has(fingerprint).await? {
             let image = view.image_with(fingerprint);
             let gone = || StepError::Refused(format!("image {fingerprint} no longer exists"));
@@ -182,27 +182,28 @@ impl ImageCache {
         Ok(Origin::Image(fingerprint))
     }
 
-    /// Removes the unpacked copy of an image from a pool. The next volume that is made from it brings it back.
+    /// Removes the unpacked copy of an image from a pool. It is unpacked again when the next volume needs it.
     pub async fn discard(
         &self,
-        (pool, store): (&PoolName, &Store),
+        pool: &PoolName,
+        store: &Store,
         fingerprint: &Fingerprint,
     ) -> Result<(), basalt_storage::Error> {
-        let _one = self.lock(fingerprint, Some(pool)).lock_owned().await;
+        let _guard = self.lock(fingerprint, Some(pool)).lock_owned().await;
         store.images.destroy(fingerprint).await
     }
 
     /// Removes the unpacked images of tenants with a quota from the pools in which no instance uses them.
     pub async fn evict(&self, cluster: &dyn Cluster, pools: &Pools) {
         for (pool, store) in pools.open() {
-            let here = match store.images.list().await {
-                Ok(here) => here,
+            let stored = match store.images.list().await {
+                Ok(stored) => stored,
                 Err(error) => {
                     tracing::warn!(%pool, %error, "cannot list the unpacked images: unused ones stay until the next attempt");
                     continue;
                 }
             };
-            for fingerprint in here {
+            for fingerprint in stored {
                 let Ok(_idle) = self.lock(&fingerprint, Some(&pool)).try_lock_owned() else { continue };
                 if is_uncharged(&cluster.view(), cluster.standing().me, &pool, &fingerprint)
                     && let Err(error) = store.images.destroy(&fingerprint).await
@@ -213,7 +214,7 @@ impl ImageCache {
         }
     }
 
-    /// Sets the files aside of all images that the state does not know.
+    /// Preserves the files of all images that are missing from the replicated state.
     async fn keep_forgotten(&self, cluster: &dyn Cluster) -> Result<(), String> {
         let mut unknown = self.store.list().await.map_err(|error| error.to_string())?;
         // In this order: an image enters the replicated state before its protection ends.
@@ -233,27 +234,27 @@ impl ImageCache {
             tracing::warn!(error, "cannot keep the images that a recovered state lacks; removing none yet");
             return;
         }
-        let mut here: BTreeSet<Fingerprint> = self.store.list().await.unwrap_or_default().into_iter().collect();
+        let mut stored: BTreeSet<Fingerprint> = self.store.list().await.unwrap_or_default().into_iter().collect();
         for (_, store) in pools.open() {
-            here.extend(store.images.list().await.unwrap_or_default());
+            stored.extend(store.images.list().await.unwrap_or_default());
         }
         {
             let mut pending = self.pending();
-            pending.retain(|fingerprint, awaited| {
-                !awaited.is_over(fingerprint, view) && awaited.since.elapsed() < PENDING
+            pending.retain(|fingerprint, entry| {
+                !entry.is_registered(fingerprint, view) && entry.since.elapsed() < PENDING_TIMEOUT
             });
             let known = view.fingerprints();
-            here.retain(|fingerprint| !known.contains(fingerprint) && !pending.contains_key(fingerprint));
+            stored.retain(|fingerprint| !known.contains(fingerprint) && !pending.contains_key(fingerprint));
         }
-        if here.is_empty() {
+        if stored.is_empty() {
             return;
         }
         let Ok(fresh) = cluster.linearizable().await else { return };
         let known = fresh.fingerprints();
-        for fingerprint in here.into_iter().filter(|fingerprint| !known.contains(fingerprint)) {
+        for fingerprint in stored.into_iter().filter(|fingerprint| !known.contains(fingerprint)) {
             let pools = pools.open();
             let names: Vec<PoolName> = pools.iter().map(|(name, _)| name.clone()).collect();
-            let Some(_idle) = self.idle(&fingerprint, &names) else { continue };
+            let Some(_idle) = self.try_lock_all(&fingerprint, &names) else { continue };
             // Check again, in this order: an image enters the replicated state before its protection ends.
             if self.pending().contains_key(&fingerprint) || cluster.view().fingerprints().contains(&fingerprint) {
                 continue;
@@ -309,10 +310,13 @@ mod tests {
         let other = testing::fingerprint("b");
         for at_work in [None, Some(&pool)] {
             let work = image_cache.lock(&fingerprint(), at_work).try_lock_owned().unwrap();
-            assert!(image_cache.idle(&fingerprint(), std::slice::from_ref(&pool)).is_none());
-            assert!(image_cache.idle(&other, std::slice::from_ref(&pool)).is_some(), "another image is not in its way");
+            assert!(image_cache.try_lock_all(&fingerprint(), std::slice::from_ref(&pool)).is_none());
+            assert!(
+                image_cache.try_lock_all(&other, std::slice::from_ref(&pool)).is_some(),
+                "another image is not in its way"
+            );
             drop(work);
-            assert!(image_cache.idle(&fingerprint(), std::slice::from_ref(&pool)).is_some());
+            assert!(image_cache.try_lock_all(&fingerprint(), std::slice::from_ref(&pool)).is_some());
         }
     }
 
@@ -323,7 +327,7 @@ mod tests {
         let waits = |before: &[&str], after: &[&str]| {
             image_cache.pending().clear();
             image_cache.protect(fingerprint(), &had_by(before));
-            image_cache.known(&had_by(after));
+            image_cache.release_registered(&had_by(after));
             !image_cache.pending().is_empty()
         };
         assert!(waits(&[], &[]));

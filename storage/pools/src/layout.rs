@@ -17,12 +17,12 @@ pub fn root(view: &ClusterState, instance: &Instance) -> Result<Root, StepError>
     root_of(view, &instance.project, &instance.spec)
 }
 
-/// Returns the root disk of an instance with this spec. A pool of plain directories cannot limit their size: there, that of a
-/// container is left out, so that it can be created, copied and moved like any other.
+/// Returns the root disk of an instance with this spec. A `dir` pool cannot limit the size of a directory, so a
+/// container's size is omitted there. The container can then still be created, copied and moved.
 pub fn root_of(view: &ClusterState, project: &ProjectName, spec: &Spec) -> Result<Root, StepError> {
     let root = view.root_disk(project, spec).ok_or("the instance has no root disk")?;
-    let directories = view.pools.get(&root.pool).is_some_and(|pool| pool.kind == PoolKind::Dir);
-    let size = root.size.filter(|_| !directories || spec.kind == Kind::VirtualMachine);
+    let is_dir_pool = view.pools.get(&root.pool).is_some_and(|pool| pool.kind == PoolKind::Dir);
+    let size = if !is_dir_pool || spec.kind == Kind::VirtualMachine { root.size } else { None };
     Ok(Root { size, ..root })
 }
 
@@ -40,7 +40,7 @@ pub fn root_volume(view: &ClusterState, instance: &Instance, epoch: Epoch, root:
     NewVolume { accounting: accounting(view, &root.pool), layered, ..volume }
 }
 
-/// Returns what the sizes of root volumes mean to a pool. They follow its defaults for storage volumes.
+/// Returns how a pool accounts for the size of root volumes, which follows its defaults for storage volumes.
 pub fn accounting(view: &ClusterState, pool: &PoolName) -> Accounting {
     let Some(pool) = view.pools.get(pool) else { return Accounting::default() };
     Accounting {
@@ -56,7 +56,7 @@ pub fn attached_volumes<'a>(
     node: NodeId,
     instance: &Instance,
 ) -> Vec<(String, VolumeDisk, &'a CustomVolume)> {
-    // Most clusters have none, and this is asked often.
+    // Fast path: most clusters have no storage volumes, and this function is called often.
     if state.volumes.is_empty() {
         return Vec::new();
     }
@@ -67,23 +67,23 @@ pub fn attached_volumes<'a>(
     state.volume_disks(&instance.project, &instance.spec).into_iter().filter_map(found).collect()
 }
 
-/// Returns how a volume is made in its pool.
+/// Returns the parameters for creating a storage volume in its pool.
 pub fn custom_volume(store: &Store, volume: &CustomVolume) -> NewVolume {
     let config = &volume.config;
     let initial = Initial { uid: INITIAL_UID.of(config), gid: INITIAL_GID.of(config), mode: INITIAL_MODE.of(config) };
-    let size = possible(store, volume, volume.size());
+    let size = supported_size(store, volume, volume.size());
     let block_size = ZFS_BLOCKSIZE.of(config);
     let made = NewVolume::custom(volume.id, volume.epoch, volume.content, size);
     NewVolume { accounting: volume_accounting(volume), initial, block_size, ..made }
 }
 
-/// Returns what the size of a volume means to its pool.
+/// Returns how the pool accounts for the size of a storage volume.
 pub fn volume_accounting(volume: &CustomVolume) -> Accounting {
     let config = &volume.config;
     Accounting { counts_snapshots: !ZFS_USE_REFQUOTA.of(config), reserves: ZFS_RESERVE_SPACE.of(config) }
 }
 
-/// Omits the size of a file system in a pool that does not support size limits. Saved data may bring one along.
-fn possible(store: &Store, volume: &CustomVolume, size: Option<u64>) -> Option<u64> {
-    size.filter(|_| volume.content != Content::Files || store.volumes.limits_files())
+/// Omits the size of a file system in a pool that does not support size limits. Backups may still specify a size.
+fn supported_size(store: &Store, volume: &CustomVolume, size: Option<u64>) -> Option<u64> {
+    if volume.content != Content::Files || store.volumes.limits_files() { size } else { None }
 }

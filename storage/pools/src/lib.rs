@@ -5,7 +5,8 @@
 //!          ^-------------status---------'
 //! ```
 //!
-//! **Invariants.** A pool is opened as the replicated state defines it. Changes of its status are reported to the cluster.
+//! **Invariants.** A pool is opened as the replicated state defines it. Changes of its status are reported to the
+//! cluster.
 //!
 //! **Failure.** A pool that cannot be opened does not affect the others, and the next pass tries again.
 
@@ -45,7 +46,7 @@ use snapshot_views::SnapshotViews;
 use standby_copies::Copies;
 use transfers::Transfers;
 
-/// Why a volume has failed that no pool has, and whose content nobody sends any more.
+/// Failure reason for a volume that is in no pool and whose content is no longer being sent.
 pub const NEVER_ARRIVED: &str = "the expected content never arrived";
 
 /// State of a pool on this host, with the definition it was opened from.
@@ -59,8 +60,8 @@ enum Slot {
 #[derive(Debug, Clone)]
 struct Failure {
     why: String,
-    /// Whether the attempt may have left parts of the pool. A source that was refused is not ours to remove.
-    begun: bool,
+    /// Whether the attempt may have partly created the pool. If not, the source was refused and must not be cleaned up.
+    needs_clean_up: bool,
 }
 
 /// The pools of this host.
@@ -73,24 +74,33 @@ pub struct Pools {
     pool_locks: Mutex<BTreeMap<PoolName, Arc<tokio::sync::Mutex<()>>>>,
     /// Space of each pool when it was last checked.
     space: Mutex<BTreeMap<String, (u64, u64)>>,
-    /// Pools whose status this host has reported since it last looked at them.
+    /// Pools whose status this host has reported since their last reconciliation began.
     reported: Mutex<BTreeSet<PoolName>>,
     /// Volumes in transit to this host.
     pub transfers: Transfers,
     pub snapshot_views: SnapshotViews,
     /// Standby copies that are on this host.
     pub copies: Copies,
-    /// Pools whose disks were looked at, kept current by [`health::PoolWatch`].
+    /// Health of the pools that have been checked, kept current by [`health::PoolWatch`].
     health: watch::Sender<BTreeMap<PoolName, Health>>,
 }
 
 impl Pools {
     /// Creates the set with no pool open.
     pub fn new(host: StorageHost) -> Self {
-        let (slots, shared, locks, pool_locks, space, reported, transfers, snapshot_views) = Default::default();
-        let copies = Copies::read(host.state_dir.join("standby-copies"));
-        let health = watch::channel(BTreeMap::new()).0;
-        Pools { host, slots, shared, locks, pool_locks, space, reported, transfers, snapshot_views, copies, health }
+        Pools {
+            slots: Mutex::default(),
+            shared: Arc::default(),
+            locks: Locks::default(),
+            pool_locks: Mutex::default(),
+            space: Mutex::default(),
+            reported: Mutex::default(),
+            transfers: Transfers::default(),
+            snapshot_views: SnapshotViews::default(),
+            copies: Copies::read(host.state_dir.join("standby-copies")),
+            health: watch::channel(BTreeMap::new()).0,
+            host,
+        }
     }
 
     /// Returns the runner for programs that work on volumes.
@@ -98,7 +108,7 @@ impl Pools {
         &*self.host.runner
     }
 
-    /// Returns the host, for pools that the cluster does not know.
+    /// Returns the storage host, with which callers can open pools that the cluster does not know.
     pub fn host(&self) -> &StorageHost {
         &self.host
     }
@@ -108,12 +118,12 @@ impl Pools {
         self.shared.all().clone()
     }
 
-    /// Returns what records QEMU's clients of shared disks.
+    /// Returns the hooks that record QEMU as a client of shared disks.
     pub fn disk_clients(&self) -> Arc<dyn DiskClients> {
         self.shared.clone()
     }
 
-    /// Writes to shared pools what only this host has of an instance's volumes.
+    /// Flushes this host's cached changes of an instance's volumes to their shared pools.
     pub async fn flush(&self, state: &ClusterState, instance: &Instance) -> Result<(), basalt_storage::Error> {
         for (pool, id) in self.shared.of_instance(state, instance) {
             pool.flush(id).await?;
@@ -121,7 +131,7 @@ impl Pools {
         Ok(())
     }
 
-    /// Opens those of an instance's shared volumes again that have failed, as after a lost lock or in a full pool.
+    /// Reopens an instance's shared volumes that have failed, for example after a lost lock or in a full pool.
     pub async fn repair(&self, state: &ClusterState, instance: &Instance) -> Result<(), basalt_storage::Error> {
         for (pool, id) in self.shared.of_instance(state, instance) {
             pool.repair(id).await?;
@@ -129,12 +139,12 @@ impl Pools {
         Ok(())
     }
 
-    /// Returns the health of each pool that was looked at.
+    /// Returns the health of each pool that has been checked.
     pub fn health(&self) -> watch::Receiver<BTreeMap<PoolName, Health>> {
         self.health.subscribe()
     }
 
-    /// Says what is wrong with the disks of a pool that still works.
+    /// Describes a disk fault of a pool that still works.
     pub fn fault(&self, name: &PoolName) -> Option<String> {
         self.health.borrow().get(name).and_then(|health| health.fault.clone())
     }
@@ -176,7 +186,7 @@ impl Pools {
     }
 
     /// Whether a pool is missing the status that this host reported: another pool of the same name has replaced it.
-    pub fn replaced(&self, view: &StateView, me: NodeId) -> bool {
+    pub fn has_replaced_pool(&self, view: &StateView, me: NodeId) -> bool {
         let reported = self.reported();
         view.pools.values().any(|pool| !pool.status.contains_key(&me) && reported.contains(&pool.name))
     }
@@ -190,22 +200,22 @@ impl Pools {
     }
 
     /// Whether this host has tried to open the pool with its current definition.
-    pub fn knows(&self, pool: &Pool) -> bool {
-        self.slots().get(&pool.name).is_some_and(|slot| is_same(slot.definition(), pool))
+    pub fn has_tried_to_open(&self, pool: &Pool) -> bool {
+        self.slots().get(&pool.name).is_some_and(|slot| is_same_definition(slot.definition(), pool))
     }
 
-    /// Whether the pool was opened here, but has failed to say how much space it has.
+    /// Whether the pool is open on this member but has failed to report its free space.
     pub fn is_unresponsive(&self, view: &StateView, me: NodeId, name: &PoolName) -> bool {
         let status = view.pools.get(name).and_then(|pool| pool.status.get(&me));
         matches!(status, Some(PoolStatus::Failed { .. })) && self.get(name).is_ok()
     }
 
     /// Returns the names of all pools that are defined or still open here.
-    pub fn concerned(&self, view: &StateView) -> BTreeSet<PoolName> {
+    pub fn names_to_reconcile(&self, view: &StateView) -> BTreeSet<PoolName> {
         view.pools.keys().chain(self.slots().keys()).cloned().collect()
     }
 
-    /// Locks the pool for one pass of `Pools::look`; `None` while another task holds the lock.
+    /// Locks the pool for one pass of `Pools::reconcile`; `None` while another task holds the lock.
     pub fn try_lock_pool(&self, name: &PoolName) -> Option<OwnedMutexGuard<()>> {
         self.pool_lock(name).try_lock_owned().ok()
     }
@@ -216,18 +226,18 @@ impl Pools {
     }
 
     /// Opens a defined pool, closes and removes one that is no longer defined, and reports any change.
-    pub async fn look(&self, cluster: &Arc<dyn Cluster>, me: NodeId, view: &StateView, name: &PoolName) {
+    pub async fn reconcile(&self, cluster: &Arc<dyn Cluster>, me: NodeId, view: &StateView, name: &PoolName) {
         self.reported().remove(name);
         let Some(pool) = view.pools.get(name) else { return self.close(cluster, me, name).await };
-        let held = self.slots().get(name).cloned();
-        if let Some(held) = held.filter(|held| elsewhere(held.definition(), pool, me)) {
-            self.clean_up(cluster, me, name, &held).await;
+        let previous = self.slots().get(name).cloned();
+        if let Some(previous) = previous.filter(|previous| has_other_storage(previous.definition(), pool, me)) {
+            self.clean_up(cluster, me, name, &previous).await;
             self.slots().remove(name);
         }
         let has_new_config = match self.slots().get_mut(name) {
-            Some(Slot::Open(_, made)) if is_same(made, pool) => {
-                let changed = made.config != pool.config;
-                *made = pool.clone();
+            Some(Slot::Open(_, definition)) if is_same_definition(definition, pool) => {
+                let changed = definition.config != pool.config;
+                *definition = pool.clone();
                 Some(changed)
             }
             Some(_) | None => None,
@@ -257,11 +267,11 @@ impl Pools {
             Ok(store) => Slot::Open(store, pool.clone()),
             Err(error) => {
                 tracing::warn!(pool = %pool.name, %error, "the storage pool cannot be opened");
-                let begun = match error.kind() {
+                let needs_clean_up = match error.kind() {
                     ErrorKind::NotFound | ErrorKind::Invalid | ErrorKind::Unsupported => false,
                     ErrorKind::NoSpace | ErrorKind::Busy | ErrorKind::Host => true,
                 };
-                Slot::Failed(Failure { why: basalt_runtime::chain(&error), begun }, pool.clone())
+                Slot::Failed(Failure { why: basalt_runtime::chain(&error), needs_clean_up }, pool.clone())
             }
         };
         self.slots().insert(pool.name.clone(), slot);
@@ -282,14 +292,17 @@ impl Pools {
             Some(Slot::Failed(failure, _)) => PoolStatus::Failed { reason: failure.why },
             None => return,
         };
-        // Before the check: from here on, `replaced` notices if the pool loses its status.
+        // Before the check: from here on, `has_replaced_pool` notices if the pool loses its status.
         self.reported().insert(pool.name.clone());
         loop {
             let view = cluster.view();
             // If the pool has another definition by now, another pass follows.
-            let now = view.pools.get(&pool.name).filter(|now| is_same(now, pool) && !elsewhere(pool, now, me));
+            let now = view
+                .pools
+                .get(&pool.name)
+                .filter(|now| is_same_definition(now, pool) && !has_other_storage(pool, now, me));
             let Some(now) = now else { return };
-            if now.status.get(&me).is_some_and(|held| alike(held, &status)) {
+            if now.status.get(&me).is_some_and(|previous| is_same_status(previous, &status)) {
                 return;
             }
             let command = PoolCommand::Status { name: pool.name.clone(), node: me, status: status.clone() };
@@ -317,11 +330,11 @@ impl Pools {
         self.measured().remove(name.as_str());
     }
 
-    /// Removes what a pool has on this host. Returns whether there is nothing more to do.
+    /// Removes a pool's data from this host. Returns `false` if the removal should be retried.
     async fn clean_up(&self, cluster: &Arc<dyn Cluster>, me: NodeId, name: &PoolName, slot: &Slot) -> bool {
         let (pool, opened) = match slot {
             Slot::Open(_, pool) => (pool, true),
-            Slot::Failed(failure, pool) if failure.begun => (pool, false),
+            Slot::Failed(failure, pool) if failure.needs_clean_up => (pool, false),
             Slot::Failed(..) => return true,
         };
         let removed = if pool.kind.is_shared() {
@@ -341,14 +354,14 @@ impl Slot {
     /// Returns the definition of the pool when it was opened.
     fn definition(&self) -> &Pool {
         match self {
-            Slot::Open(_, made) | Slot::Failed(_, made) => made,
+            Slot::Open(_, definition) | Slot::Failed(_, definition) => definition,
         }
     }
 }
 
 /// Whether a pool was removed and defined again with other storage before this host noticed. An update only ever
 /// increases the generation.
-fn elsewhere(held: &Pool, pool: &Pool, me: NodeId) -> bool {
+fn has_other_storage(previous: &Pool, pool: &Pool, me: NodeId) -> bool {
     let place = |pool: &Pool| {
         let mut config = config_of(pool, me);
         config.retain(|key, _| {
@@ -357,7 +370,7 @@ fn elsewhere(held: &Pool, pool: &Pool, me: NodeId) -> bool {
         });
         (pool.kind, config)
     };
-    pool.generation <= held.generation && place(held) != place(pool)
+    pool.generation <= previous.generation && place(previous) != place(pool)
 }
 
 fn config_of(pool: &Pool, me: NodeId) -> BTreeMap<String, String> {
@@ -366,9 +379,9 @@ fn config_of(pool: &Pool, me: NodeId) -> BTreeMap<String, String> {
     config
 }
 
-/// Whether a pool that was opened with one definition need not be opened again for the other: that would end all work on
-/// its volumes.
-fn is_same(held: &Pool, pool: &Pool) -> bool {
+/// Whether two definitions differ only in keys that can be applied to an open pool. Reopening a pool would interrupt
+/// all work on its volumes.
+fn is_same_definition(previous: &Pool, pool: &Pool) -> bool {
     let is_fixed = |key: &str| !keys::find(keys::pool::TABLE, key).is_some_and(|entry| entry.live);
     let fixed = |config: &BTreeMap<String, String>| -> BTreeMap<String, String> {
         config.clone().into_iter().filter(|(key, _)| is_fixed(key)).collect()
@@ -377,13 +390,15 @@ fn is_same(held: &Pool, pool: &Pool) -> bool {
         let all = pool.member_config.iter().map(|(node, config)| (*node, fixed(config)));
         all.filter(|(_, config)| !config.is_empty()).collect()
     };
-    held.kind == pool.kind && of_members(held) == of_members(pool) && fixed(&held.config) == fixed(&pool.config)
+    previous.kind == pool.kind
+        && of_members(previous) == of_members(pool)
+        && fixed(&previous.config) == fixed(&pool.config)
 }
 
 /// Whether two reports are equivalent. Small changes of the total are ignored: it changes constantly if a pool shares
 /// its disk.
-fn alike(held: &PoolStatus, now: &PoolStatus) -> bool {
-    match (held, now) {
+fn is_same_status(previous: &PoolStatus, now: &PoolStatus) -> bool {
+    match (previous, now) {
         (PoolStatus::Ready { total: a }, PoolStatus::Ready { total: b }) => a.abs_diff(*b) <= a / 20,
         (PoolStatus::Failed { reason: a }, PoolStatus::Failed { reason: b }) => a == b,
         (PoolStatus::Ready { .. }, PoolStatus::Failed { .. })

@@ -20,7 +20,7 @@ use std::sync::{Arc, Mutex, PoisonError, Weak};
 use basalt_model::VolumeId;
 use tokio::sync::{Notify, RwLock};
 
-/// The locks that somebody uses.
+/// The volume locks that are currently in use.
 #[derive(Debug, Default)]
 pub(super) struct Locks(Mutex<BTreeMap<VolumeId, Weak<Shared>>>);
 
@@ -46,11 +46,12 @@ impl Locks {
     }
 }
 
-/// Lock of a volume: see the module's head.
+/// The lock of a volume. The module documentation shows which modes are compatible.
 #[derive(Debug)]
 pub struct VolumeLock(Arc<Shared>);
 
-/// On the lock and not on the guard, as a failed or cancelled attempt may also have held a part.
+/// Wakes waiters. Implemented on the lock and not on the guard, because a failed or cancelled attempt may also have
+/// held one of the inner locks.
 impl Drop for VolumeLock {
     fn drop(&mut self) {
         self.0.changes.notify_waiters();
@@ -82,7 +83,8 @@ impl VolumeLock {
         self.guard(exports)
     }
 
-    /// The same for an estimate, of which only one runs at a time: any user may ask for many.
+    /// Like [`Self::export_volume`], for a size estimate. Only one estimate runs at a time, as any user may request
+    /// many.
     pub async fn estimate(self) -> VolumeGuard {
         let turn = self.0.estimates.clone().lock_owned().await;
         let exports = self.0.exports.clone().read_owned().await;
@@ -95,15 +97,16 @@ impl VolumeLock {
         self.guard(content)
     }
 
-    /// The same, if the volume is currently used only by exports. Never blocks a reader.
+    /// Like [`Self::snapshot`], but returns `None` unless the volume is idle or used only by exports. Never blocks a
+    /// reader.
     pub fn try_snapshot(self) -> Option<VolumeGuard> {
         let content = self.0.content.clone().try_write_owned().ok()?;
         Some(self.guard(content))
     }
 
-    /// The same, as soon as that is the case. Readers that come later go first.
+    /// Waits until [`Self::try_snapshot`] would succeed. Readers that arrive later take precedence.
     pub async fn snapshot_when_idle(self) -> VolumeGuard {
-        let content = self.until(|| self.0.content.clone().try_write_owned().ok()).await;
+        let content = self.wait_until(|| self.0.content.clone().try_write_owned().ok()).await;
         self.guard(content)
     }
 
@@ -121,7 +124,8 @@ impl VolumeLock {
         self.guard((content, exports))
     }
 
-    /// The same if nobody uses the volume now. Unlike a waiting writer, this keeps no reader waiting.
+    /// Like [`Self::write`], but returns `None` if the volume is in use. Unlike a waiting writer, this blocks no
+    /// reader.
     pub fn try_write(self) -> Option<VolumeGuard> {
         let parts = (self.0.content.clone().try_write_owned().ok()?, self.0.exports.clone().try_write_owned().ok()?);
         Some(self.guard(parts))
@@ -132,12 +136,12 @@ impl VolumeLock {
         self.0.exports.try_read().is_err()
     }
 
-    /// Waits for such a caller.
+    /// Waits until [`Self::is_recalled`] is true.
     pub async fn recalled(self) {
-        self.until(|| self.is_recalled().then_some(())).await;
+        self.wait_until(|| self.is_recalled().then_some(())).await;
     }
 
-    async fn until<T>(&self, attempt: impl Fn() -> Option<T>) -> T {
+    async fn wait_until<T>(&self, attempt: impl Fn() -> Option<T>) -> T {
         loop {
             let changed = self.0.changes.notified();
             if let Some(done) = attempt() {

@@ -3,7 +3,7 @@
 use basalt_model::PoolName;
 use prometheus::{IntGaugeVec, Opts, Registry};
 
-/// Figures of this member's storage pools, by pool.
+/// Gauges for this member's storage pools, labelled by pool.
 #[derive(Debug, Clone)]
 pub struct PoolMetrics {
     size: IntGaugeVec,
@@ -36,7 +36,7 @@ impl PoolMetrics {
         })
     }
 
-    pub fn set_space(&self, pool: &PoolName, (free, total): (u64, u64), growth: u64) {
+    pub fn set_space(&self, pool: &PoolName, free: u64, total: u64, growth: u64) {
         for (gauge, bytes) in [(&self.free, free), (&self.size, total), (&self.growth, growth)] {
             gauge.with_label_values(&[pool.as_str()]).set(i64::try_from(bytes).unwrap_or(i64::MAX));
         }
@@ -47,10 +47,10 @@ impl PoolMetrics {
         self.unknown.with_label_values(&[pool.as_str()]).set(i64::try_from(unknown).unwrap_or(i64::MAX));
     }
 
-    /// Removes the figures of a pool that is no longer here.
+    /// Removes the time series of a pool that is no longer open on this member.
     pub fn forget(&self, pool: &PoolName) {
         for gauge in [&self.size, &self.free, &self.growth, &self.healthy, &self.unknown] {
-            // It has none if the pool was never measured.
+            // The series does not exist if the pool was never measured.
             let _ = gauge.remove_label_values(&[pool.as_str()]);
         }
     }

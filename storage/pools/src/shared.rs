@@ -1,4 +1,4 @@
-//! The shared pools of this host, and what their driver needs to know of the cluster.
+//! The shared pools of this host, and their driver's view of the cluster state.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -57,7 +57,7 @@ impl SharedPools {
         Ok(())
     }
 
-    /// Returns the pools of which this host has the volume. During a move between them, there are two.
+    /// Returns the pools in which this host has the volume. During a move between shared pools, there are two.
     fn with(&self, id: VolumeId) -> Vec<Arc<SharedPool>> {
         self.all().values().filter(|pool| pool.has_volume(id)).cloned().collect()
     }
@@ -93,7 +93,7 @@ fn member(cluster: &Arc<dyn Cluster>, pool: &Pool) -> Member {
     Member { cluster: cluster.view().cluster_id, node, custodian, conf: std::env::var("CEPH_CONF").ok(), may_map }
 }
 
-/// Answers the driver from the replicated state.
+/// Answers the driver's questions about volume custody from the replicated state.
 #[derive(Debug)]
 struct State {
     cluster: Arc<dyn Cluster>,

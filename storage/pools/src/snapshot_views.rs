@@ -9,7 +9,7 @@ use basalt_storage::{Error, Point, Store, TreeView};
 
 use crate::lock::{VolumeGuard, VolumeLock};
 
-/// A recursive pull sends one request per file, and on ZFS each view is a clone.
+/// How long an unused view stays open. A recursive pull sends one request per file, and on ZFS each view is a clone.
 const IDLE_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// The views that were used recently.
@@ -19,7 +19,8 @@ pub struct SnapshotViews(IdleCache<(VolumeId, SnapshotId), Open>);
 type Open = (Arc<TreeView>, Arc<VolumeGuard>);
 
 impl SnapshotViews {
-    /// Returns a view of a snapshot. It does not hold the volume's lock, so that a stalled download cannot delay a move.
+    /// Returns a view of a snapshot. It does not hold the volume's lock, so that a stalled download cannot delay a
+    /// move.
     ///
     /// # Errors
     /// [`Error::Busy`] while another task needs the whole volume.
@@ -27,7 +28,8 @@ impl SnapshotViews {
         &self,
         store: &Store,
         lock: VolumeLock,
-        (id, snapshot): (VolumeId, SnapshotId),
+        id: VolumeId,
+        snapshot: SnapshotId,
     ) -> Result<Arc<TreeView>, Error> {
         if lock.is_recalled() {
             return Err(Error::Busy { what: "the volume".into(), why: "it is being changed: try again".into() });

@@ -13,11 +13,11 @@ use futures_util::stream::FuturesUnordered;
 use crate::Pools;
 
 /// Time between two checks for new pools, and time between two measurements of one pool.
-const POOLS: Duration = Duration::from_secs(1);
-const FIGURES: Duration = Duration::from_secs(5);
+const DISCOVERY_INTERVAL: Duration = Duration::from_secs(1);
+const MEASURE_INTERVAL: Duration = Duration::from_secs(5);
 
 /// A running measurement of a pool: free bytes and size, or `None` if the pool cannot report them.
-pub type Measured = BoxFuture<'static, Option<(u64, u64)>>;
+pub type Measurement = BoxFuture<'static, Option<(u64, u64)>>;
 
 /// Last measured free bytes and size of each pool. Neither heartbeats nor metrics scrapes wait for a disk.
 #[derive(Debug, Default)]
@@ -26,17 +26,17 @@ pub struct PoolSpace(std::sync::Mutex<BTreeMap<String, (u64, u64)>>);
 impl PoolSpace {
     /// Measures the pools returned by `open` until shutdown. A pool that hangs keeps its last figures and delays no
     /// other pool.
-    pub async fn run(self: Arc<Self>, open: impl Fn() -> Vec<(String, Measured)>, shutdown: Shutdown) {
-        let mut tick = tokio::time::interval(POOLS);
+    pub async fn run(self: Arc<Self>, open: impl Fn() -> Vec<(String, Measurement)>, shutdown: Shutdown) {
+        let mut tick = tokio::time::interval(DISCOVERY_INTERVAL);
         tick.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
-        let mut asked = BTreeSet::new();
+        let mut measuring = BTreeSet::new();
         let mut answers = FuturesUnordered::new();
         loop {
             // Cancelling any arm loses nothing: pending answers stay in `answers`.
             tokio::select! {
                 () = shutdown.cancelled() => return,
                 Some((name, found)) = answers.next() => {
-                    asked.remove(&name);
+                    measuring.remove(&name);
                     match found {
                         Some(found) => self.lock().insert(name, found),
                         None => self.lock().remove(&name),
@@ -46,8 +46,8 @@ impl PoolSpace {
                     let open = open();
                     self.lock().retain(|name, _| open.iter().any(|(open, _)| open == name));
                     for (name, measured) in open {
-                        if asked.insert(name.clone()) {
-                            let pause = if self.lock().contains_key(&name) { FIGURES } else { Duration::ZERO };
+                        if measuring.insert(name.clone()) {
+                            let pause = if self.lock().contains_key(&name) { MEASURE_INTERVAL } else { Duration::ZERO };
                             answers.push(async move {
                                 tokio::time::sleep(pause).await;
                                 (name, measured.await)
@@ -75,12 +75,12 @@ impl PoolSpace {
 }
 
 /// Returns a measurement for each open pool.
-pub fn measure(pools: &Pools) -> Vec<(String, Measured)> {
+pub fn measure(pools: &Pools) -> Vec<(String, Measurement)> {
     let space = |store: Store| async move {
         let found = store.volumes.space().await.ok()?;
         Some((found.total.saturating_sub(found.used), found.total))
     };
-    pools.open().into_iter().map(|(name, store)| (name.to_string(), Box::pin(space(store)) as Measured)).collect()
+    pools.open().into_iter().map(|(name, store)| (name.to_string(), Box::pin(space(store)) as Measurement)).collect()
 }
 
 #[cfg(test)]
@@ -93,12 +93,12 @@ mod tests {
         let space = Arc::new(PoolSpace::default());
         let shutdown = Shutdown::new();
         let rounds = Arc::new(std::sync::atomic::AtomicU64::new(0));
-        let open = move || -> Vec<(String, Measured)> {
+        let open = move || -> Vec<(String, Measurement)> {
             let rounds = Arc::clone(&rounds);
             let first = rounds.load(std::sync::atomic::Ordering::Relaxed) == 0;
             let well = async move { Some((rounds.fetch_add(1, std::sync::atomic::Ordering::Relaxed) + 1, 100_u64)) };
             let ill = async move { if first { Some((7_u64, 10_u64)) } else { std::future::pending().await } };
-            vec![("ill".into(), Box::pin(ill) as Measured), ("well".into(), Box::pin(well) as Measured)]
+            vec![("ill".into(), Box::pin(ill) as Measurement), ("well".into(), Box::pin(well) as Measurement)]
         };
         let seen = async {
             while space.free().get("well").is_none_or(|free| *free < 4) {

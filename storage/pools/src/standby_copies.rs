@@ -1,10 +1,11 @@
-//! As of when the standby copies on this host are. Each moment is also in a file, so that a restart does not forget it.
+//! Tracks the recovery point of each standby copy on this host. The records are also written to files, to survive
+//! restarts.
 //!
-//! A copy counts only while its instance has the [`Disk`] that it was made of. The state tells that at any later time, so a
-//! member need not have been online when the disk was replaced.
+//! A copy is valid only while its instance still has the [`Disk`] generation that was copied. This can be checked
+//! against the cluster state at any time, so a member need not have been online when the disk was replaced.
 //!
-//! The note of an instance lists all volumes of its last complete round. The copies of a group count only while the note of its
-//! first instance has every volume that the group has now.
+//! The record of an instance lists all volumes of its last complete replication round. The copies of an instance group
+//! are valid only while the record of its first instance covers every volume that the group has now.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -24,10 +25,10 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 use uuid::Uuid;
 
-/// Seconds after which a copy may be sent as a whole once more. If that does not help, it would be in vain each time.
-const DAY: u64 = 24 * 3600;
+/// Minimum number of seconds between two full resends of a copy, because a resend may not fix the mismatch.
+const FULL_RESEND_INTERVAL_SECS: u64 = 24 * 3600;
 
-/// A moment by two clocks: that of the host may be wrong by minutes, and set at any time.
+/// A point in time by both wall clock and uptime. The wall clock may be wrong by minutes and can be set at any time.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Moment {
     pub at: Timestamp,
@@ -40,142 +41,147 @@ impl Moment {
         Moment { at: clock.now(), uptime: i64::try_from(host_info::uptime().as_micros()).unwrap_or(i64::MAX) }
     }
 
-    /// Returns an earlier moment, of which only the time is known.
+    /// Returns the earlier moment at wall-clock time `at`, with the uptime derived from the difference.
     pub fn earlier(self, at: Timestamp) -> Self {
         let age = i64::try_from(self.at.0.saturating_sub(at.0)).unwrap_or(i64::MAX);
         Moment { at, uptime: self.uptime.saturating_sub(age) }
     }
 }
 
-/// Names the content of a volume from one rebuild, refresh or restore to the next.
+/// Identifies a generation of a volume's content. Each rebuild, refresh or restore starts a new generation.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct Disk(Uuid);
 
 impl Disk {
-    /// Returns the present one. An instance keeps it until a restore has succeeded.
+    /// Returns the current generation of an instance's root disk. It changes only after a restore has succeeded.
     pub fn of(instance: &Instance) -> Self {
         let spec = instance.pending.former_spec.as_deref().unwrap_or(&instance.spec);
         Disk(VOLATILE_UUID_GENERATION.of(&spec.config).unwrap_or_default())
     }
 
-    /// Returns the present one of a storage volume: the number of its jobs that have ended.
+    /// Returns the current generation of a storage volume, which is the number of its finished jobs.
     pub fn of_volume(volume: &CustomVolume) -> Self {
         Disk(Uuid::from_u128(volume.job.number.saturating_sub(volume.job.work.is_some().into()).into()))
     }
 
-    /// Returns the one that a snapshot of the instance was taken of.
+    /// Returns the generation from which a snapshot of the instance was taken.
     pub fn of_snapshot(instance: &Instance, snapshot: &Snapshot) -> Self {
         let present = Disk::of(instance);
         let config = &instance.spec.config;
-        // Both begin with the same value. Snapshots that came with a copy have that of their source.
+        // Both keys are equal until the disk is first replaced. Snapshots that were copied with the instance carry the
+        // generation of the source instance.
         let is_first = config.get(VOLATILE_UUID.name()) == config.get(VOLATILE_UUID_GENERATION.name());
         if is_first { present } else { Disk(VOLATILE_UUID_GENERATION.of(&snapshot.spec.config).unwrap_or_default()) }
     }
 }
 
-/// The last time that streams of the pool's file system did not fit to a copy.
+/// Records the last time that a native stream (ZFS or Btrfs) could not be applied to a standby copy.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Unfit {
     pub since: Timestamp,
-    /// Whether files have been compared since. Otherwise, the whole copy was sent again.
+    /// Whether replication fell back to comparing files. Otherwise, the whole copy was sent again.
     pub is_compared: bool,
-    /// Snapshots that may be the reason: not all of them follow from each other, as after a restore.
+    /// Snapshots that may be the cause, because they do not form a linear history, as after a restore.
     pub snapshots: BTreeSet<SnapshotId>,
 }
 
 impl Unfit {
-    /// Whether the same would happen again, as far as can be determined.
+    /// Whether a native stream would probably fail again.
     pub fn lasts(&self, now: Timestamp, snapshots: &BTreeSet<SnapshotId>) -> bool {
-        now < self.since.plus_secs(DAY) || !self.snapshots.is_disjoint(snapshots)
+        now < self.since.plus_secs(FULL_RESEND_INTERVAL_SECS) || !self.snapshots.is_disjoint(snapshots)
     }
 }
 
-/// What a round has brought of one volume.
+/// The result of a replication round for one volume.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Copied {
     pub disk: Disk,
-    /// The snapshot of the copy that matches the other volumes of the round. `None` if any state does.
+    /// The snapshot of the copy that is consistent with the other volumes of the round. `None` if any state is
+    /// consistent.
     pub state: Option<SnapshotId>,
     pub unfit: Option<Unfit>,
 }
 
-/// The volumes of a complete round, by the ids of the originals.
+/// The volumes of a complete replication round, by the ids of the source volumes.
 pub type Round = BTreeMap<VolumeId, Copied>;
 
-/// What is known of a copy.
+/// The stored record of a standby copy.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-struct Note {
-    /// Everything that the guest had written to the disk by then is in the copy.
+struct CopyRecord {
+    /// The copy contains everything that the guest had written to the disk by this moment.
     moment: Moment,
-    /// What was copied. Earlier releases did not note it.
+    /// The generation that was copied. Missing in records of earlier releases.
     #[serde(default)]
     disk: Option<Disk>,
-    /// The boot of the host in which this was noted.
+    /// The host's boot id when the record was written. Uptimes are comparable only within one boot.
     boot: Option<String>,
     #[serde(default)]
     round: Round,
 }
 
-impl Note {
+impl CopyRecord {
     fn is_replaced(&self, instance: &Instance) -> bool {
         self.disk.is_some_and(|disk| disk != Disk::of(instance))
     }
 }
 
-/// What is known of the copies, by instance.
+/// The records of the standby copies on this host, by instance.
 #[derive(Debug)]
 pub struct Copies {
     directory: PathBuf,
     boot: Option<String>,
-    notes: Mutex<BTreeMap<InstanceId, Note>>,
+    records: Mutex<BTreeMap<InstanceId, CopyRecord>>,
     /// Orders the changes to the files.
     writing: tokio::sync::Semaphore,
     late: watch::Sender<Option<Late>>,
 }
 
-/// Why copies are older than they should be.
+/// The reason why each overdue standby copy is late.
 pub type Late = BTreeMap<InstanceId, String>;
 
 impl Copies {
-    /// Reads what an earlier run has noted.
+    /// Loads the records from `directory`. Unreadable files are skipped.
     pub(super) fn read(directory: PathBuf) -> Self {
-        let note = |file: std::fs::DirEntry| {
-            let note = serde_json::from_slice(&fs::read(file.path()).ok()?).ok()?;
-            Some((file.file_name().to_str()?.parse().ok()?, note))
+        let record = |file: std::fs::DirEntry| {
+            let record = serde_json::from_slice(&fs::read(file.path()).ok()?).ok()?;
+            Some((file.file_name().to_str()?.parse().ok()?, record))
         };
         let files = fs::read_dir(&directory).into_iter().flatten().flatten();
-        let notes = Mutex::new(files.filter_map(note).collect());
+        let records = Mutex::new(files.filter_map(record).collect());
         Copies {
             directory,
             boot: boot_id().ok(),
-            notes,
+            records,
             writing: tokio::sync::Semaphore::new(1),
             late: watch::channel(None).0,
         }
     }
 
-    fn notes(&self) -> MutexGuard<'_, BTreeMap<InstanceId, Note>> {
-        self.notes.lock().unwrap_or_else(PoisonError::into_inner)
+    fn records(&self) -> MutexGuard<'_, BTreeMap<InstanceId, CopyRecord>> {
+        self.records.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Returns as of when the copy of an instance is, if it is known to be of its present disk.
+    /// Returns the recovery point of an instance's copy, if the copy is known to be of the current disk generation.
     pub fn at(&self, instance: &Instance) -> Option<Timestamp> {
-        self.notes().get(&instance.id).filter(|note| note.disk == Some(Disk::of(instance))).map(|note| note.moment.at)
+        self.records()
+            .get(&instance.id)
+            .filter(|record| record.disk == Some(Disk::of(instance)))
+            .map(|record| record.moment.at)
     }
 
     /// Whether the copy of an instance is of a disk that was replaced since.
     pub fn is_replaced(&self, instance: &Instance) -> bool {
-        self.notes().get(&instance.id).is_some_and(|note| note.is_replaced(instance))
+        self.records().get(&instance.id).is_some_and(|record| record.is_replaced(instance))
     }
 
-    /// Returns what the last complete round has brought of a volume.
+    /// Returns the result of the last complete round for a volume.
     pub fn copied(&self, id: VolumeId) -> Option<Copied> {
-        self.notes().values().find_map(|note| note.round.get(&id).cloned())
+        self.records().values().find_map(|record| record.round.get(&id).cloned())
     }
 
     /// Returns the last complete round of a group, unless a volume was attached or replaced since.
     pub fn round(&self, group: &InstanceGroup<'_>) -> Option<Round> {
-        let round = self.notes().get(&group.first().id)?.round.clone();
+        let round = self.records().get(&group.first().id)?.round.clone();
         let roots = group.instances.iter().map(|instance| (VolumeId::from(instance.id), Disk::of(instance)));
         let mut all = roots.chain(group.volumes.iter().map(|volume| (volume.id, Disk::of_volume(volume))));
         all.all(|(id, disk)| round.get(&id).is_some_and(|copied| copied.disk == disk)).then_some(round)
@@ -187,21 +193,21 @@ impl Copies {
             let group = view.copied_group(me, instance);
             !self.is_replaced(instance) && (group.volumes.is_empty() || self.round(&group).is_some())
         };
-        let mut ages: BTreeMap<_, _> = self.notes().iter().map(|(id, note)| (*id, self.age(note, now))).collect();
+        let mut ages: BTreeMap<_, _> = self.records().iter().map(|(id, record)| (*id, self.age(record, now))).collect();
         ages.retain(|id, _| view.instances.get(id).is_none_or(counts));
         ages
     }
 
-    fn age(&self, note: &Note, now: Moment) -> Duration {
-        let micros = if note.boot.is_some() && note.boot == self.boot {
-            u64::try_from(now.uptime.saturating_sub(note.moment.uptime)).unwrap_or(0)
+    fn age(&self, record: &CopyRecord, now: Moment) -> Duration {
+        let micros = if record.boot.is_some() && record.boot == self.boot {
+            u64::try_from(now.uptime.saturating_sub(record.moment.uptime)).unwrap_or(0)
         } else {
-            now.at.0.saturating_sub(note.moment.at.0)
+            now.at.0.saturating_sub(record.moment.at.0)
         };
         Duration::from_micros(micros)
     }
 
-    /// Returns the copies that are too old; `None` as long as nobody has looked.
+    /// Subscribes to the overdue copies. The value is `None` until the first check.
     pub fn late(&self) -> watch::Receiver<Option<Late>> {
         self.late.subscribe()
     }
@@ -213,72 +219,75 @@ impl Copies {
     /// Records a complete round for its instances, which are in the order of their ids.
     ///
     /// # Errors
-    /// The former round may still be the recorded one after a restart, so its states must stay.
+    /// After an error, a restart may still load the previous round, so the caller must keep that round's snapshots.
     pub async fn record(&self, moments: &[(InstanceId, Moment)], round: &Round) -> io::Result<()> {
         let _writing = self.writing.acquire().await;
         for (id, moment) in moments {
             let disk = round.get(&VolumeId::from(*id)).map(|root| root.disk);
-            let note = Note { moment: *moment, disk, boot: self.boot.clone(), round: round.clone() };
-            self.write(*id, &note).await?;
-            self.notes().insert(*id, note);
+            let record = CopyRecord { moment: *moment, disk, boot: self.boot.clone(), round: round.clone() };
+            self.write(*id, &record).await?;
+            self.records().insert(*id, record);
         }
-        // These volumes may have been in other groups before, whose states are removed next.
-        self.strike(|id, volume| round.contains_key(&volume) && !round.contains_key(&VolumeId::from(id))).await;
+        // These volumes may have belonged to other groups before. The snapshots of those rounds are removed next.
+        self.remove_from_rounds(|id, volume| round.contains_key(&volume) && !round.contains_key(&VolumeId::from(id)))
+            .await;
         tokio::fs::File::open(&self.directory).await?.sync_all().await
     }
 
-    /// Notes that the copy of a root volume goes back to this moment of a disk. It no longer matches other volumes then.
-    pub async fn rewind(&self, id: InstanceId, (disk, moment): (Disk, Moment)) {
+    /// Records that the copy of a root volume is rolled back to `moment` of `disk`. The copy is then no longer
+    /// consistent with the other volumes of its round.
+    pub async fn rewind(&self, id: InstanceId, disk: Disk, moment: Moment) {
         let _writing = self.writing.acquire().await;
-        self.strike(|_, volume| volume == VolumeId::from(id)).await;
-        let round = self.notes().get(&id).map(|note| note.round.clone()).unwrap_or_default();
-        self.replace(id, Note { moment, disk: Some(disk), boot: self.boot.clone(), round }).await;
+        self.remove_from_rounds(|_, volume| volume == VolumeId::from(id)).await;
+        let round = self.records().get(&id).map(|record| record.round.clone()).unwrap_or_default();
+        self.replace(id, CopyRecord { moment, disk: Some(disk), boot: self.boot.clone(), round }).await;
     }
 
     /// Notes that the copy of a volume is gone, or has lost its recorded state.
     pub async fn forget(&self, id: VolumeId) {
         let _writing = self.writing.acquire().await;
         self.retain(|instance| VolumeId::from(instance) != id);
-        self.strike(|_, volume| volume == id).await;
+        self.remove_from_rounds(|_, volume| volume == id).await;
     }
 
     /// Removes volumes from the rounds of instances.
-    async fn strike(&self, is_gone: impl Fn(InstanceId, VolumeId) -> bool) {
+    async fn remove_from_rounds(&self, is_gone: impl Fn(InstanceId, VolumeId) -> bool) {
         let mut changed = Vec::new();
-        for (id, note) in self.notes().iter() {
-            if note.round.keys().any(|volume| is_gone(*id, *volume)) {
-                changed.push((*id, note.clone()));
+        for (id, record) in self.records().iter() {
+            if record.round.keys().any(|volume| is_gone(*id, *volume)) {
+                changed.push((*id, record.clone()));
             }
         }
-        for (id, mut note) in changed {
-            note.round.retain(|volume, _| !is_gone(id, *volume));
-            self.replace(id, note).await;
+        for (id, mut record) in changed {
+            record.round.retain(|volume, _| !is_gone(id, *volume));
+            self.replace(id, record).await;
         }
     }
 
-    async fn replace(&self, id: InstanceId, note: Note) {
-        self.notes().insert(id, note.clone());
-        if let Err(error) = self.write(id, &note).await {
+    async fn replace(&self, id: InstanceId, record: CopyRecord) {
+        self.records().insert(id, record.clone());
+        if let Err(error) = self.write(id, &record).await {
             tracing::warn!(instance = %id, %error, "the age of its standby copy is not known after a restart");
         }
     }
 
-    /// Replaces the file at once. Nobody takes over with a copy of unknown age, even if this host has lost its power.
-    async fn write(&self, id: InstanceId, note: &Note) -> io::Result<()> {
+    /// Replaces the record's file atomically and durably. Failover refuses a copy of unknown age, so the record must
+    /// survive a power loss.
+    async fn write(&self, id: InstanceId, record: &CopyRecord) -> io::Result<()> {
         let file = self.directory.join(id.to_string());
         let next = self.directory.join(format!("{id}.next"));
         tokio::fs::create_dir_all(&self.directory).await?;
-        tokio::fs::write(&next, serde_json::to_vec(note)?).await?;
+        tokio::fs::write(&next, serde_json::to_vec(record)?).await?;
         tokio::fs::File::open(&next).await?.sync_all().await?;
         tokio::fs::rename(next, file).await
     }
 
     /// Forgets copies that this host does not keep any more.
     pub fn retain(&self, is_kept: impl Fn(InstanceId) -> bool) {
-        self.notes().retain(|id, _| {
+        self.records().retain(|id, _| {
             let stays = is_kept(*id);
             if !stays {
-                // One that stays is forgotten after the next restart.
+                // If the removal fails, it is repeated after the next restart.
                 let _ = fs::remove_file(self.directory.join(id.to_string()));
             }
             stays
@@ -374,6 +383,10 @@ mod tests {
         let lasts = |at, snapshots: &[SnapshotId]| {
             unfit.lasts(Timestamp::default().plus_secs(at), &snapshots.iter().copied().collect())
         };
-        assert!(lasts(DAY - 1, &[]) && lasts(DAY, &[a, b]) && !lasts(DAY, &[b]));
+        assert!(
+            lasts(FULL_RESEND_INTERVAL_SECS - 1, &[])
+                && lasts(FULL_RESEND_INTERVAL_SECS, &[a, b])
+                && !lasts(FULL_RESEND_INTERVAL_SECS, &[b])
+        );
     }
 }

@@ -1,4 +1,4 @@
-//! Volumes in transit to this host, and the memory of VMs that leave it.
+//! Progress of volumes in transit to this host, and of the memory of VMs that migrate away from it.
 
 use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -8,10 +8,10 @@ use basalt_model::VolumeId;
 use basalt_port::transfer::{Rounds, Transfer};
 use basalt_storage::Progress;
 
-/// How long the rounds of a move are kept after the last one: whoever has asked for the move learns their number.
-const KEPT: Duration = Duration::from_secs(600);
+/// How long the statistics of a finished move are kept, so that the caller of the move can read them.
+const RETENTION: Duration = Duration::from_secs(600);
 
-/// How far they are, for users who wait.
+/// Progress of transfers, which is shown to waiting users.
 #[derive(Debug, Default)]
 pub struct Transfers {
     running: Mutex<BTreeMap<VolumeId, (Progress, Instant)>>,
@@ -20,21 +20,21 @@ pub struct Transfers {
     flattened: Mutex<BTreeMap<VolumeId, (u64, Instant)>>,
 }
 
-/// A transfer that others see until this is dropped.
+/// Keeps the progress of a transfer published until dropped.
 #[derive(Debug)]
-pub struct Shown<'a> {
+pub struct ProgressGuard<'a> {
     transfers: &'a Transfers,
     volume: VolumeId,
 }
 
 impl Transfers {
-    /// Shows the progress of a transfer.
-    pub fn show(&self, volume: VolumeId, progress: &Progress) -> Shown<'_> {
+    /// Publishes the progress of a transfer.
+    pub fn show(&self, volume: VolumeId, progress: &Progress) -> ProgressGuard<'_> {
         self.running().insert(volume, (progress.clone(), Instant::now()));
-        Shown { transfers: self, volume }
+        ProgressGuard { transfers: self, volume }
     }
 
-    /// Returns how far all transfers are.
+    /// Returns the progress of all running transfers.
     pub fn all(&self) -> BTreeMap<VolumeId, Transfer> {
         let transfer = |(progress, began): &(Progress, Instant)| {
             let (done, total) = progress.get();
@@ -47,20 +47,20 @@ impl Transfers {
         self.running.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Notes the rounds of a move to this member or from it.
+    /// Records the precopy rounds of a move to or from this member.
     pub fn count(&self, volume: VolumeId, rounds: Rounds) {
         let mut all = self.rounds.lock().unwrap_or_else(PoisonError::into_inner);
-        all.retain(|_, (_, at)| at.elapsed() < KEPT);
+        all.retain(|_, (_, at)| at.elapsed() < RETENTION);
         all.insert(volume, (rounds, Instant::now()));
     }
 
-    /// Returns the rounds of all moves, also of those that have just ended.
+    /// Returns the precopy rounds of all running and recently finished moves.
     pub fn rounds(&self) -> BTreeMap<VolumeId, Rounds> {
         let all = self.rounds.lock().unwrap_or_else(PoisonError::into_inner);
         all.iter().map(|(volume, (rounds, _))| (*volume, *rounds)).collect()
     }
 
-    /// Records what the pool could not store of a volume that has arrived.
+    /// Records how many Btrfs subvolumes of a received volume had to be stored as plain directories.
     pub fn note_losses(&self, volume: VolumeId, progress: &Progress) {
         let subvolumes = progress.flattened();
         if subvolumes == 0 {
@@ -68,7 +68,7 @@ impl Transfers {
         }
         tracing::warn!(%volume, subvolumes, "the pool stores Btrfs subvolumes of a guest as plain directories");
         let mut all = self.flattened.lock().unwrap_or_else(PoisonError::into_inner);
-        all.retain(|_, (_, at)| at.elapsed() < KEPT);
+        all.retain(|_, (_, at)| at.elapsed() < RETENTION);
         all.insert(volume, (subvolumes, Instant::now()));
     }
 
@@ -78,7 +78,7 @@ impl Transfers {
     }
 }
 
-impl Drop for Shown<'_> {
+impl Drop for ProgressGuard<'_> {
     fn drop(&mut self) {
         let ended = self.transfers.running().remove(&self.volume);
         if let Some((progress, _)) = ended {

@@ -20,12 +20,12 @@ impl SharedPool {
         Export { backend: &*self.backend, directory: path("devices"), volume: path("volumes") }
     }
 
-    /// Writes to the storage what only this host has of a volume that it holds.
+    /// Flushes this host's cached changes of a held volume to the shared storage.
     pub async fn flush(&self, id: VolumeId) -> Result<(), Error> {
         self.lock(id).await.flush().await
     }
 
-    /// Replaces the export of a volume if that has failed for good, before a guest starts.
+    /// Restarts the export of a volume if it has failed permanently. Called before a guest starts.
     pub async fn repair(&self, id: VolumeId) -> Result<(), Error> {
         let volume = self.lock(id).await;
         let export = volume.export();
@@ -86,7 +86,7 @@ impl Volume<'_> {
     async fn start_export(&self, manifest: &Manifest) -> Result<(), Error> {
         let export = self.export();
         let image = &manifest.current.image;
-        // A crash may have left parts of an earlier one.
+        // A crash may have left parts of an earlier export.
         export.force_close().await?;
         if manifest.is_writable() {
             return self.export_recorded(image, &self.retire_clients().await?).await;
@@ -95,9 +95,9 @@ impl Volume<'_> {
         export.publish()
     }
 
-    /// Exports an image for writing. `before` are its present watchers.
+    /// Exports an image for writing and records the new client. `before` lists the image's watchers before the export.
     pub(crate) async fn export_recorded(&self, image: &str, before: &[String]) -> Result<(), Error> {
-        // A disk stays a file, which grows when it is truncated.
+        // A disk is always exported as a FUSE file, so that it can be grown by truncating the file.
         if self.manifest()?.is_disk() || !self.export().map(image).await? {
             self.export().start(Source::Writable(image)).await?;
         }
@@ -105,13 +105,13 @@ impl Volume<'_> {
         self.export().publish()
     }
 
-    /// Closes a volume, unless it is in use. That is not known of a disk that QEMU opens itself.
+    /// Closes a volume, unless it is in use. Use cannot be detected if QEMU opens the image directly.
     pub(crate) async fn detach(&self) -> Result<(), Error> {
         self.export().close().await?;
         self.retire_clients().await.map(drop)
     }
 
-    /// Writes the description for QEMU, and returns its path.
+    /// Writes the file that tells QEMU how to open the image directly, and returns its path.
     async fn describe(&self, state: &State) -> Result<PathBuf, Error> {
         let remote = RemoteDisk { size: state.size, node: self.pool.backend.node(&state.image, None) };
         let directory = self.export().directory;
@@ -126,11 +126,12 @@ impl Volume<'_> {
         self.blocking("describe disk", write).await
     }
 
-    /// Gives a disk the small files of its state, unless it has those or later ones.
+    /// Unpacks the small files that belong to `state`, unless this archive has already been unpacked.
     async fn unpack_files(&self, state: &State) -> Result<(), Error> {
-        let Some(archive) = state.files.as_ref().filter(|_| self.record().unpacked != state.files) else {
+        let Some(archive) = &state.files else { return Ok(()) };
+        if self.record().unpacked == state.files {
             return Ok(());
-        };
+        }
         let bytes = self.register().get(&archive.key()).await?;
         let directory = self.export().volume;
         let digest = self.blocking("unpack files of disk", move || files::install(&bytes, &directory)).await?;

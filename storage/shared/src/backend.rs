@@ -1,4 +1,4 @@
-//! What a kind of shared storage provides: registers, images with snapshots, and a fence.
+//! The interface of a shared storage backend: registers, images with snapshots, and fencing.
 
 use std::fmt::Debug;
 use std::io;
@@ -11,21 +11,23 @@ use serde_json::Value;
 use crate::link::Link;
 use crate::manifest::State;
 
-/// What stops the writers of a former holder.
+/// The mechanism that stops the writers of a former holder.
 #[derive(Debug, Clone, Copy)]
 pub(crate) enum Fence<'a> {
-    /// Their addresses are recorded, and the next holder has Ceph refuse them.
+    /// The writers' addresses are recorded, and the next holder adds them to Ceph's blocklist.
     Blocklist(&'a dyn Blocklist),
-    /// They lock their file, and the next holder waits until they have ended or the file server has expired them.
+    /// Writers lock the image file. The next holder waits until they exit or the file server expires their locks.
     Locks(&'a dyn Locks),
 }
 
 #[async_trait]
 pub(crate) trait Blocklist: Sync + Debug {
-    /// Returns the addresses of the clients that have an image open, or had it in the last 30 seconds without closing it.
+    /// Returns the addresses of the clients that have an image open, or had it in the last 30 seconds without closing
+    /// it.
     async fn watchers(&self, image: &str) -> Result<Vec<String>, Error>;
 
-    /// Fences a client whose process has ended. Its last writes may still be on their way, and it may still own the lock.
+    /// Fences a client whose process has ended. Its last writes may still be on their way, and it may still own the
+    /// lock.
     async fn fence_dead(&self, address: &str) -> Result<(), Error>;
 
     /// Fences clients that may wake up at any time.
@@ -56,7 +58,7 @@ pub(crate) trait Backend: Send + Sync + Debug {
     /// Returns QEMU's block node for an image or one of its snapshots, without its name.
     fn node(&self, image: &str, snapshot: Option<&str>) -> Value;
 
-    /// Checks that the storage is this pool's. If the pool `is_new`, its storage may be taken.
+    /// Checks that the storage belongs to this pool. If the pool `is_new`, unmarked storage may be claimed.
     async fn prepare(&self, is_new: bool) -> Result<(), Error>;
 
     /// Whether the storage has this pool's marker.
@@ -67,7 +69,7 @@ pub(crate) trait Backend: Send + Sync + Debug {
     /// Returns the capacity. This is also the probe that finds out when the storage responds again.
     async fn space(&self) -> Result<Space, Error>;
 
-    /// Returns the keys of a register, one a line, including all that any member has finished writing.
+    /// Returns the keys of a register, one per line, including every key that any member has finished writing.
     async fn keys(&self, register: &str) -> Result<Vec<u8>, Error>;
 
     async fn get(&self, register: &str, key: &str) -> Result<Vec<u8>, Error>;
@@ -77,7 +79,7 @@ pub(crate) trait Backend: Send + Sync + Debug {
 
     async fn remove_keys(&self, register: &str, keys: &[String]) -> Result<(), Error>;
 
-    /// This also works in a full pool.
+    /// Removes a register. Works even in a full pool.
     async fn remove_register(&self, register: &str) -> Result<(), Error>;
 
     async fn images(&self) -> Result<Vec<String>, Error>;
@@ -86,9 +88,9 @@ pub(crate) trait Backend: Send + Sync + Debug {
     async fn create_image(&self, image: &str, size: u64) -> Result<(), Error>;
 
     /// Creates an image from a snapshot, which can be removed afterwards. Returns the number of its ancestors.
-    async fn clone_image(&self, from: (&State, &str), image: &str) -> Result<u32, Error>;
+    async fn clone_image(&self, from: &State, snapshot: &str, image: &str) -> Result<u32, Error>;
 
-    /// Only for an image that no manifest names as current.
+    /// Grows or shrinks an image. Only allowed for an image that is not the current image of any manifest.
     async fn set_image_size(&self, image: &str, size: u64) -> Result<(), Error>;
 
     /// Gives an image at least this size. It never shrinks, even if the caller is a former holder.
@@ -105,7 +107,7 @@ pub(crate) trait Backend: Send + Sync + Debug {
     /// Removes an image with its snapshots.
     async fn remove_image(&self, image: &str) -> Result<(), Error>;
 
-    /// Takes a snapshot, in place of one that an interrupted call has left.
+    /// Takes a snapshot, replacing any snapshot of the same name that an interrupted call has left.
     async fn take_snapshot(&self, image: &str, snapshot: &str) -> Result<(), Error>;
 
     async fn remove_snapshot(&self, image: &str, snapshot: &str) -> Result<(), Error>;
@@ -134,13 +136,13 @@ impl dyn Backend + '_ {
     }
 
     /// Runs a program that works on this host's exports and mounts.
-    pub(crate) async fn on_host(&self, step: &str, command: Invocation) -> Result<(), Error> {
+    pub(crate) async fn run_on_host(&self, step: &str, command: Invocation) -> Result<(), Error> {
         self.runner().run(command).await.map(drop).map_err(|error| Error::exec(self.place(), step, error))
     }
 }
 
-/// Says that the storage has another owner, and which command removes its marker.
-pub(crate) fn foreign(owner: &str, release: &str) -> String {
+/// Returns the message that the storage has another owner, with the command that removes its marker.
+pub(crate) fn foreign_owner_message(owner: &str, release: &str) -> String {
     format!(
         "belongs to {owner}: choose another source. Only if that cluster is lost, run `{release}`, and then `basalt recover`"
     )

@@ -1,4 +1,4 @@
-//! New volumes and new content of existing ones: built state by state, or cloned.
+//! Creates volumes and replaces the content of existing volumes, either snapshot by snapshot or by cloning.
 
 use async_trait::async_trait;
 use basalt_model::volume::Custody;
@@ -23,14 +23,14 @@ pub(crate) struct SharedBuild {
     pub(crate) draft: Draft,
     to: NewVolume,
     snapshots: Vec<Snapshot>,
-    /// Whether the volume exists, and keeps its snapshots.
+    /// Whether an existing volume is refreshed, in which case it keeps its snapshots.
     refreshes: bool,
-    /// Whether the present state is a disk of unknown size, in a local file.
+    /// Whether the current state is a disk of unknown size, which is staged in a local file.
     is_staged: bool,
 }
 
 impl SharedPool {
-    /// Begins a volume, unless that is complete.
+    /// Starts to build a volume. If the volume is already complete, attaches it and returns it as the inner `Err`.
     pub(crate) async fn begin(&self, to: &NewVolume) -> Result<Result<SharedBuild, Attached>, Error> {
         let volume = self.enter(to.id, Access::Change).await?;
         match volume.record().stamp() {
@@ -48,7 +48,8 @@ impl SharedPool {
 }
 
 impl Volume<'_> {
-    /// Refuses to create a volume over data in the storage, unless the cluster knows that to be obsolete.
+    /// Refuses to create a volume over existing data in the storage, unless the cluster confirms that the data is
+    /// obsolete.
     async fn check_unused(&self, to: &NewVolume) -> Result<(), Error> {
         let keys = self.register().keys().await?;
         let Some(found) = register::latest(&keys).map(|key| key.epoch) else { return Ok(()) };
@@ -61,14 +62,14 @@ impl Volume<'_> {
     }
 
     pub(crate) fn draft(&self, content: Content) -> Draft {
-        Draft::new(self.pool, (self.register().object, self.record().epoch), content)
+        Draft::new(self.pool, self.register().object, self.record().epoch, content)
     }
 
-    /// Makes a draft a clone of this volume at some point.
+    /// Clones this volume's content at `point` into a draft.
     pub(crate) async fn clone_into(&self, draft: &mut Draft, point: Point) -> Result<(), Error> {
         let Point::Snapshot(id) = point else {
             let temporary = snapshot_name("clone", self.record().epoch);
-            let state = self.freeze_state(&temporary).await?;
+            let state = self.snapshot_current(&temporary).await?;
             let cloned = draft.clone_of(&self.register(), &state, &temporary).await;
             return cloned.and(self.pool.backend.remove_snapshot(&state.image, &temporary).await);
         };
@@ -79,7 +80,7 @@ impl Volume<'_> {
     /// Commits a manifest whose current state is that of a sealed draft. No guest may use the volume.
     pub(crate) async fn replace(&self, mut draft: Draft, manifest: Manifest) -> Result<Attached, Error> {
         self.detach().await?;
-        draft.offer(&self.register(), manifest.states().collect()).await?;
+        draft.prepare_commit(&self.register(), manifest.states().collect()).await?;
         self.commit(manifest).await?;
         drop(draft);
         self.collect_garbage().await;
@@ -89,11 +90,11 @@ impl Volume<'_> {
 
 impl SharedBuild {
     fn new(pool: &SharedPool, to: &NewVolume, refreshes: bool) -> Self {
-        let draft = Draft::new(pool, (pool.register(to.id).object, to.epoch), to.content);
+        let draft = Draft::new(pool, pool.register(to.id).object, to.epoch, to.content);
         SharedBuild { draft, to: *to, snapshots: Vec::new(), refreshes, is_staged: false }
     }
 
-    /// Makes the present state an empty one. `size` is that of a disk or an ISO image.
+    /// Replaces the current state with an empty one. `size` is the size of a disk or an ISO image, if known.
     pub(crate) async fn empty(&mut self, size: Option<u64>) -> Result<(), Error> {
         self.draft.reset().await?;
         let to = self.to;
@@ -111,8 +112,8 @@ impl SharedBuild {
         self.draft.scratch.pool.backend.blocking("make empty state", move || make_empty(&directory, &to)).await
     }
 
-    /// Checks what the caller has written, and moves a disk that came as a file into an image.
-    async fn settle(&mut self) -> Result<(), Error> {
+    /// Validates what the caller has written, and uploads a disk that was staged as a file into an image.
+    async fn validate_state(&mut self) -> Result<(), Error> {
         if self.draft.size().is_none() && !self.is_staged {
             self.empty(None).await?;
         }
@@ -126,15 +127,15 @@ impl SharedBuild {
             return if is_mounted { backend.blocking("check state", check).await? } else { Ok(()) };
         }
         disk::refuse_links(&directory, ORIGIN)?;
-        if std::mem::take(&mut self.is_staged) || !disk::is_elsewhere(&directory).unwrap_or(false) {
+        if std::mem::take(&mut self.is_staged) || !disk::has_external_disk(&directory).unwrap_or(false) {
             self.draft.upload().await?;
         }
         Ok(())
     }
 
-    /// Gives the present state the size of the volume. A disk without one gets at least `least`.
+    /// Resizes the current state to the size of the volume. If the volume has no size, it gets at least `least` bytes.
     pub(crate) async fn fit(&mut self, least: u64, origin: &str) -> Result<(), Error> {
-        self.settle().await?;
+        self.validate_state().await?;
         let found = self.draft.size().unwrap_or_default();
         let size = self.to.size;
         match self.to.content {
@@ -144,7 +145,7 @@ impl SharedBuild {
         }
     }
 
-    /// Makes the present state the volume.
+    /// Commits the current state as the volume's content.
     pub(crate) async fn install(mut self) -> Result<Attached, Error> {
         let current = self.draft.seal().await?;
         let pool = self.draft.scratch.pool.clone();
@@ -177,7 +178,9 @@ impl Build for SharedBuild {
             disk::set_size(&self.draft.export().volume, size)?;
             return self.draft.export().attached_files().await;
         }
-        if let Some(size) = size.filter(|_| self.to.content == Content::Block) {
+        if let Some(size) = size
+            && self.to.content == Content::Block
+        {
             self.draft.set_size(size).await?;
         }
         match self.draft.attach().await? {
@@ -192,11 +195,14 @@ impl Build for SharedBuild {
 
     async fn snapshot(&mut self, id: SnapshotId, guid: Guid) -> Result<(), Error> {
         let old = self.draft.scratch.pool.records.get(self.to.id).and_then(|record| record.manifest);
-        let kept = old.iter().filter(|_| self.refreshes).flat_map(|old| &old.snapshots);
-        if kept.chain(&self.snapshots).any(|snapshot| snapshot.id == id) {
+        let kept = match &old {
+            Some(old) if self.refreshes => old.snapshots.as_slice(),
+            Some(_) | None => &[],
+        };
+        if kept.iter().chain(&self.snapshots).any(|snapshot| snapshot.id == id) {
             return Err(Error::invalid(format!("snapshot {id}"), "exists already"));
         }
-        self.settle().await?;
+        self.validate_state().await?;
         let snapshot = self.draft.snapshot(id, guid).await?;
         self.snapshots.push(snapshot);
         Ok(())
@@ -223,7 +229,7 @@ impl Streams for SharedPool {
         };
         let source = self.enter(from, Access::Change).await?;
         let manifest = source.manifest()?;
-        disk::same(manifest.content, to.content, ORIGIN)?;
+        disk::check_content(manifest.content, to.content, ORIGIN)?;
         for (old, new) in &selection.snapshots {
             let Snapshot { guid, begun, .. } = *manifest.snapshot(*old)?;
             source.clone_into(&mut build.draft, Point::Snapshot(*old)).await?;

@@ -7,37 +7,39 @@ use basalt_storage::{Error, Space};
 
 use crate::{SharedPool, lock};
 
-/// How long the figures of a pool are valid, and those of a full one.
-const VALID: Duration = Duration::from_secs(60);
-const VALID_IF_FULL: Duration = Duration::from_secs(5);
+/// How long a measurement is cached, normally and while the pool is full.
+const CACHE_TIME: Duration = Duration::from_secs(60);
+const CACHE_TIME_IF_FULL: Duration = Duration::from_secs(5);
 
-/// The last figures of a pool, and when they expire.
+/// The last measurement of a pool, with its expiry time.
 #[derive(Debug, Default)]
 pub(crate) struct Capacity {
     known: Mutex<Option<(Space, Instant)>>,
     measuring: tokio::sync::Mutex<()>,
 }
 
-/// Without a manager daemon, Ceph has no figures.
+/// A total of 0 means unknown: Ceph reports no usage without a manager daemon.
 fn is_full(space: Space) -> bool {
     space.total > 0 && space.used >= space.total
 }
 
 impl SharedPool {
     pub(crate) async fn measure(&self) -> Result<Space, Error> {
-        let _alone = match self.capacity.measuring.try_lock() {
-            Ok(alone) => alone,
+        let _guard = match self.capacity.measuring.try_lock() {
+            Ok(guard) => guard,
             Err(_) => {
                 self.backend.link().check_reachable()?;
                 self.capacity.measuring.lock().await
             }
         };
         let known = lock(&self.capacity.known).filter(|(_, until)| Instant::now() < *until);
-        if let Some((space, _)) = known.filter(|_| self.backend.link().fault().is_none()) {
+        if let Some((space, _)) = known
+            && self.backend.link().fault().is_none()
+        {
             return Ok(space);
         }
         let space = self.backend.space().await?;
-        let valid = if is_full(space) { VALID_IF_FULL } else { VALID };
+        let valid = if is_full(space) { CACHE_TIME_IF_FULL } else { CACHE_TIME };
         *lock(&self.capacity.known) = Some((space, Instant::now() + valid));
         Ok(space)
     }

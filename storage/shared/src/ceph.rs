@@ -16,12 +16,12 @@ use serde_json::Value;
 pub(crate) use settings::Settings;
 
 use crate::backend::{Backend, Blocklist, Fence, KernelClient};
-use crate::link::{LONG, Link, Outage};
+use crate::link::{LONG_DEADLINE, Link, Outage};
 use crate::manifest::State;
 
 const OUTAGE: Outage = Outage { fault: "Ceph does not respond", advice: "check `ceph status` on this member" };
 /// An image with more ancestors is flattened: each one slows reads down.
-const MOST_ANCESTORS: u32 = 8;
+const MAX_ANCESTORS: u32 = 8;
 
 #[derive(Debug)]
 pub(crate) struct Ceph {
@@ -71,8 +71,8 @@ impl Backend for Ceph {
     }
 
     async fn is_marked(&self) -> Result<bool, Error> {
-        match osd_pool::marked(self).await {
-            Err(error) if programs::is_without_pool(&chain(&error)) => Ok(false),
+        match osd_pool::read_marker(self).await {
+            Err(error) if programs::is_missing_osd_pool(&chain(&error)) => Ok(false),
             found => Ok(found?.as_ref() == Some(&self.owner)),
         }
     }
@@ -82,8 +82,8 @@ impl Backend for Ceph {
     }
 
     async fn space(&self) -> Result<Space, Error> {
-        // The monitors alone would answer without any OSD.
-        osd_pool::marked(self).await?;
+        // Read the marker first to probe the OSDs: the monitors report usage even if no OSD responds.
+        osd_pool::read_marker(self).await?;
         osd_pool::read_space(self).await
     }
 
@@ -120,21 +120,23 @@ impl Backend for Ceph {
         self.run("create image", command.args(self.new_image_options())).await.map(drop)
     }
 
-    async fn clone_image(&self, (parent, snapshot): (&State, &str), image: &str) -> Result<u32, Error> {
+    async fn clone_image(&self, parent: &State, snapshot: &str, image: &str) -> Result<u32, Error> {
         let from = format!("{}@{snapshot}", parent.image);
         let to = format!("{}/{image}", self.settings.osd_pool);
         // With format 2, the snapshot and its image can be removed while they have clones.
         let command = self.rbd(&["clone", &from, &to, "--rbd_default_clone_format=2"]);
         self.run("clone image", command.args(self.new_image_options())).await?;
-        if parent.depth < MOST_ANCESTORS {
+        if parent.depth < MAX_ANCESTORS {
             return Ok(parent.depth + 1);
         }
-        self.run("flatten image", self.rbd(&["flatten", image, "--no-progress"]).deadline(LONG)).await.map(|_| 0)
+        self.run("flatten image", self.rbd(&["flatten", image, "--no-progress"]).deadline(LONG_DEADLINE))
+            .await
+            .map(|_| 0)
     }
 
     async fn set_image_size(&self, image: &str, size: u64) -> Result<(), Error> {
         let command = self.rbd(&["resize", image, &format!("--size={size}B"), "--allow-shrink", "--no-progress"]);
-        self.run("resize image", command.deadline(LONG)).await.map(drop)
+        self.run("resize image", command.deadline(LONG_DEADLINE)).await.map(drop)
     }
 
     async fn grow_image(&self, image: &str, size: u64) -> Result<(), Error> {
@@ -157,7 +159,7 @@ impl Backend for Ceph {
     /// Counts the objects that the image and its snapshots have written, without those of its parent.
     async fn image_usage(&self, image: &str) -> Result<u64, Error> {
         let step = "measure image";
-        let json = self.run(step, self.rbd(&["du", image, "--format=json"]).deadline(LONG)).await?;
+        let json = self.run(step, self.rbd(&["du", image, "--format=json"]).deadline(LONG_DEADLINE)).await?;
         Ok(self.link.parse::<rbd::Usage>(step, &json)?.total())
     }
 
@@ -168,9 +170,9 @@ impl Backend for Ceph {
     /// An image with clones waits in Ceph's trash until the last of them is removed.
     async fn remove_image(&self, image: &str) -> Result<(), Error> {
         let purge = self.rbd(&["snap", "purge", image, "--no-progress"]);
-        self.run_if_exists("remove snapshots", purge.deadline(LONG)).await?;
+        self.run_if_exists("remove snapshots", purge.deadline(LONG_DEADLINE)).await?;
         let remove = self.rbd(&["rm", image, "--no-progress", "--rbd_move_parent_to_trash_on_remove=true"]);
-        let is_removed = self.run_if_exists("remove image", remove.deadline(LONG)).await?.is_some();
+        let is_removed = self.run_if_exists("remove image", remove.deadline(LONG_DEADLINE)).await?.is_some();
         // `rbd` also reports a missing image if it cannot write to the trash, as in a full pool.
         if is_removed || !self.images().await?.iter().any(|found| found == image) {
             return Ok(());
@@ -193,6 +195,6 @@ impl Backend for Ceph {
 
     async fn remove_snapshot(&self, image: &str, snapshot: &str) -> Result<(), Error> {
         let command = self.rbd(&["snap", "rm", &format!("{image}@{snapshot}"), "--no-progress"]);
-        self.run_if_exists("remove snapshot", command.deadline(LONG)).await.map(drop)
+        self.run_if_exists("remove snapshot", command.deadline(LONG_DEADLINE)).await.map(drop)
     }
 }

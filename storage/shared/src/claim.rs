@@ -1,4 +1,4 @@
-//! How this member gets a volume, and how it gives it up.
+//! Claiming and releasing volumes on this member.
 //!
 //! ```text
 //!   former holder   its guest has ended --> release: flush, close, remove its keys
@@ -21,38 +21,38 @@ use crate::manifest::Manifest;
 use crate::records::Record;
 use crate::register::{self, Entry, Key};
 
-/// How long a member that is online may take to flush and release a volume. Then it is fenced.
+/// How long an online member may take to flush and release a volume before it is fenced.
 const RELEASE_TIMEOUT: Duration = Duration::from_secs(120);
 /// More than the 30 s for which Ceph keeps the watch of a client that has ended.
 const WATCH_TIMEOUT: Duration = Duration::from_secs(40);
 
-/// What a call does with a volume.
+/// The kind of access that a call needs to a volume.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Access {
-    /// It reads the manifest.
-    Look,
-    /// It attaches the volume, for which joining is enough.
+    /// Reads the manifest.
+    Read,
+    /// Attaches the volume. Having joined the volume is sufficient.
     Open,
-    /// It may commit.
+    /// May commit a new manifest. Requires a claim.
     Change,
 }
 
 impl SharedPool {
-    /// Returns the epoch under which a volume has to be claimed first.
-    pub(crate) fn due_claim(&self, id: VolumeId, access: Access) -> Option<Epoch> {
+    /// Returns the epoch under which the volume must be claimed before this access, or `None` if no claim is needed.
+    pub(crate) fn required_claim(&self, id: VolumeId, access: Access) -> Option<Epoch> {
         let Custody::Hold(epoch) = self.member.custodian.custody(id) else { return None };
         let record = self.records.get(id).unwrap_or_default();
         let is_enough = record.stamp() >= Some(epoch) && !(record.is_joined && access == Access::Change);
         (!is_enough).then_some(epoch)
     }
 
-    /// Locks a volume, after claiming or joining it if that is due.
+    /// Locks a volume, and claims or joins it if necessary.
     pub(crate) async fn enter(&self, id: VolumeId, access: Access) -> Result<Volume<'_>, Error> {
-        if let Some(epoch) = self.due_claim(id, access) {
+        if let Some(epoch) = self.required_claim(id, access) {
             self.await_release(id, epoch).await?;
         }
         let volume = self.lock(id).await;
-        match (self.due_claim(id, access), self.member.custodian.custody(id)) {
+        match (self.required_claim(id, access), self.member.custodian.custody(id)) {
             (Some(epoch), _) => Box::pin(volume.claim(epoch)).await?,
             (None, Custody::Join(epoch)) if access == Access::Open && volume.record().stamp() < Some(epoch) => {
                 Box::pin(volume.join(epoch)).await?;
@@ -62,13 +62,13 @@ impl SharedPool {
         if access == Access::Change && volume.record().is_joined {
             return Err(Error::Busy { what: format!("volume {id}"), why: "another member still holds it".into() });
         }
-        if access != Access::Look {
-            volume.resolve_doubt().await?;
+        if access != Access::Read {
+            volume.undo_failed_commit().await?;
         }
         Ok(volume)
     }
 
-    /// Waits for former holders: fencing one loses what it has not flushed.
+    /// Waits for former holders to release the volume, because fencing a holder loses its unflushed writes.
     async fn await_release(&self, id: VolumeId, epoch: Epoch) -> Result<(), Error> {
         let is_awaited = |key: &Key| match key.entry {
             Entry::Holder(node) => {
@@ -86,23 +86,24 @@ impl SharedPool {
 }
 
 impl Volume<'_> {
-    /// Makes this member the holder of the data in the storage. Without any, it leaves no trace.
+    /// Makes this member the holder of the volume. If the storage has no data for the volume, the claim is undone.
     pub(crate) async fn claim(&self, epoch: Epoch) -> Result<(), Error> {
         let old = self.record();
         let is_joined = old.is_joined && old.epoch == epoch;
         if !is_joined && old.manifest.is_some() {
-            // Others may have changed the volume since this earlier stay, whose guest is about to be destroyed.
+            // The record is from an earlier claim, whose guest is about to be destroyed. Other members may have changed
+            // the volume since.
             self.export().force_close().await?;
             self.release().await?;
         }
         let keys = self.take(epoch).await?;
         let Some(manifest) = self.read_manifest(&keys).await? else { return self.release().await };
-        // In a live migration, the source has stopped writing, and the lock is that of the guest here.
+        // No wait in a live migration: the source has stopped writing, and the guest on this member holds the lock.
         if let (Fence::Locks(directory), false) = (self.pool.backend.fence(), is_joined) {
             directory.await_writers(&manifest.current.image).await?;
         }
-        // The engine has brought its files along in a live migration.
-        let unpacked = manifest.current.files.clone().filter(|_| is_joined);
+        // In a live migration, the engine has already transferred the disk's small files.
+        let unpacked = if is_joined { manifest.current.files.clone() } else { None };
         let manifest = Some(Manifest { epoch, ..manifest });
         self.commit_record(Record { manifest, unpacked, digest: 0, is_joined: false, ..self.record() }).await
     }
@@ -111,13 +112,13 @@ impl Volume<'_> {
     pub(crate) async fn take(&self, epoch: Epoch) -> Result<Vec<Key>, Error> {
         let node = self.pool.member.node;
         let register = self.register();
-        // First, so that the key is removed even if this member never gets further.
+        // Write the record first, so that the key is eventually removed even if this member crashes after adding it.
         self.set_record(Some(Record { epoch, ..self.record() })).await?;
         register.put(&Key { epoch, entry: Entry::Holder(node) }, b"").await?;
         let keys = self.check_claim(epoch).await?;
         let is_former = |key: &&Key| key.node().is_some_and(|of| key.epoch < epoch || key.epoch == epoch && of != node);
-        self.dismiss(keys.iter().filter(is_former).collect()).await?;
-        // The record may have been lost, with the state directory.
+        self.fence_and_remove(keys.iter().filter(is_former).collect()).await?;
+        // Continue the register's sequence numbers: the local record may have been lost with the state directory.
         if let Some(Key { entry: Entry::Manifest(sequence), .. }) = register::latest(&keys)
             && *sequence > self.record().sequence
         {
@@ -127,7 +128,7 @@ impl Volume<'_> {
     }
 
     /// Fences the clients among the keys, and then removes the keys.
-    async fn dismiss(&self, keys: Vec<&Key>) -> Result<(), Error> {
+    async fn fence_and_remove(&self, keys: Vec<&Key>) -> Result<(), Error> {
         let addresses: Vec<&str> = keys.iter().filter_map(|key| key.address()).collect();
         self.fence_clients(&addresses).await?;
         self.register().remove(keys).await
@@ -135,7 +136,7 @@ impl Volume<'_> {
 
     async fn read_manifest(&self, keys: &[Key]) -> Result<Option<Manifest>, Error> {
         match self.register().manifest(keys).await {
-            // Its holder has just committed another one.
+            // The current holder has just committed a newer manifest.
             Err(Error::NotFound { what }) => Err(Error::Busy { what, why: "its manifest has changed".into() }),
             found => found,
         }
@@ -153,12 +154,12 @@ impl Volume<'_> {
         let is_superseded = register::claimed(&self.register().keys().await?) > record.epoch;
         let is_holder = !is_superseded && !record.is_joined && record.manifest.is_some();
         if is_holder {
-            self.resolve_doubt().await?;
+            self.undo_failed_commit().await?;
             self.flush().await?;
             self.detach().await?;
         }
         self.export().force_close().await?;
-        // The next holder removes those of a superseded one, after it has fenced them.
+        // If this member is superseded, its client keys stay: the next holder removes them after fencing the clients.
         let is_own = |key: &&Key| key.node() == Some(self.pool.member.node);
         let is_done = |key: &&Key| key.address().is_none() || record.is_joined && !is_superseded;
         let keys = self.register().keys().await?;
@@ -166,7 +167,7 @@ impl Volume<'_> {
         self.forget().await
     }
 
-    /// Destroys the volume if the cluster wants that, and otherwise releases it.
+    /// Destroys the volume if the cluster confirms that it is deleted or obsolete, and otherwise releases it.
     pub(crate) async fn destroy(&self) -> Result<(), Error> {
         const ALL: Epoch = Epoch(u64::MAX);
         let up_to = match self.pool.member.custodian.confirm(self.id).await? {
@@ -190,13 +191,14 @@ impl Volume<'_> {
         self.set_record(Some(Record { manifest: None, ..self.record() })).await?;
         let mut keys = self.register().keys().await?;
         keys.retain(|key| key.epoch <= up_to);
-        // They would keep the images from being removed.
+        // Remaining clients would keep the images from being removed.
         let clients: Vec<&str> = keys.iter().filter(|key| !ended.contains(key)).filter_map(Key::address).collect();
         self.fence_clients(&clients).await?;
         let begun = Instant::now();
         loop {
             match self.remove_images(up_to, |_| false).await {
-                // Clients of temporary images are not recorded, and one that has crashed counts until its watch expires.
+                // Clients of temporary images are not recorded, and one that has crashed counts until its watch
+                // expires.
                 Err(Error::Busy { .. }) if begun.elapsed() < WATCH_TIMEOUT => {
                     tokio::time::sleep(WATCH_TIMEOUT / 20).await
                 }
@@ -212,9 +214,9 @@ impl Volume<'_> {
         self.forget().await
     }
 
-    /// Removes what this host has of a volume that is closed.
+    /// Removes the local directories and the record of a closed volume.
     async fn forget(&self) -> Result<(), Error> {
-        // Without the manifest first: a directory that is half removed must not be saved.
+        // Clear the manifest first, so that a partly removed directory is never saved to the register.
         self.set_record(Some(Record { manifest: None, unpacked: None, ..self.record() })).await?;
         self.export().remove().await?;
         crate::lock(&self.pool.activity).remove(&self.id);

@@ -1,7 +1,7 @@
 //! Records the Ceph clients on this host that may write to a volume.
 //!
-//! A client chooses its own address, which is found by comparing the image's watchers before and after it has opened it.
-//! In a shared directory, nothing is recorded: opening the image takes its lock.
+//! A client chooses its own address, which is found by comparing the image's watchers before and after it has opened
+//! it. In a shared directory, nothing is recorded: opening the image takes its lock.
 
 use basalt_model::VolumeId;
 use basalt_storage::Error;
@@ -36,14 +36,15 @@ impl Volume<'_> {
         }
     }
 
-    /// Forgets the clients on this host, which have ended. Returns the image's watchers.
+    /// Removes the keys of this host's clients, which must have exited. Returns the image's watchers.
     pub(crate) async fn retire_clients(&self) -> Result<Vec<String>, Error> {
         let (own, watchers) = self.fence_killed_clients().await?;
         self.register().remove(own.iter().collect()).await?;
         Ok(watchers)
     }
 
-    /// Fences those of this host's ended clients that were killed. Returns the keys of all, and the image's watchers.
+    /// Fences this host's former clients that were killed and are still watchers. Returns the keys of all of this
+    /// host's clients, and the image's watchers.
     pub(crate) async fn fence_killed_clients(&self) -> Result<(Vec<Key>, Vec<String>), Error> {
         let record = self.record();
         let Some(manifest) = &record.manifest else { return Ok((Vec::new(), Vec::new())) };
@@ -64,7 +65,8 @@ impl Volume<'_> {
         Ok((own, watchers))
     }
 
-    /// Records the clients that have opened the image since `before`, and checks that no claim has missed them.
+    /// Records the clients that have opened the image since `before` was listed. Then checks that no other member has
+    /// claimed the volume, since such a claim may not have fenced these clients.
     pub(crate) async fn record_clients(&self, before: &[String]) -> Result<(), Error> {
         let epoch = self.record().epoch;
         let backend = &*self.pool.backend;

@@ -3,8 +3,9 @@
 //! ```text
 //!   record: in doubt --> register: add the manifest --> list: has anybody claimed it? --> record: the new manifest
 //! ```
-//! A claim adds its key before it reads the manifest. So if the list shows no claim, every later holder gets this manifest
-//! or a newer one, and what it does not name can be removed, however long this member is suspended in between.
+//! A claim adds its key before it reads the manifest. So if the listing shows no newer claim, every later holder reads
+//! this manifest or a newer one. Images that the manifest does not name can then be removed, however long this member
+//! is suspended in between.
 
 use std::sync::Arc;
 
@@ -17,7 +18,7 @@ use crate::manifest::{Manifest, image_epoch};
 use crate::records::Record;
 use crate::register::{self, Entry, Key, Register};
 
-/// A volume on which no other call of this process works.
+/// A volume that is locked against other calls of this process.
 #[derive(Debug)]
 pub(crate) struct Volume<'a> {
     pub(crate) pool: &'a SharedPool,
@@ -82,7 +83,8 @@ impl Volume<'_> {
         self.commit_record(Record { manifest: Some(manifest), ..self.record() }).await
     }
 
-    /// Replaces the manifest by that of `new`, and the record by `new`. After an error, the old manifest still counts.
+    /// Commits the manifest of `new`, and stores `new` as the local record. After an error, the old manifest remains
+    /// valid.
     pub(crate) async fn commit_record(&self, new: Record) -> Result<(), Error> {
         let old = self.record();
         let register = self.register();
@@ -104,9 +106,9 @@ impl Volume<'_> {
         Ok(())
     }
 
-    /// Undoes a commit that has failed but may have reached the storage. Otherwise the next holder could get another image than
-    /// the one that guests write to here.
-    pub(crate) async fn resolve_doubt(&self) -> Result<(), Error> {
+    /// Undoes a commit that has failed but may have reached the storage. Otherwise the next holder could use a
+    /// different image from the one that guests on this member write to.
+    pub(crate) async fn undo_failed_commit(&self) -> Result<(), Error> {
         let record = self.record();
         if record.is_in_doubt && record.manifest.is_some() { self.commit_record(record).await } else { Ok(()) }
     }
@@ -122,13 +124,13 @@ impl Volume<'_> {
         }
     }
 
-    /// Removes the images that were made up to an epoch, except those that stay or are being built.
-    pub(crate) async fn remove_images(&self, up_to: Epoch, stays: impl Fn(&str) -> bool) -> Result<(), Error> {
+    /// Removes the volume's images up to an epoch, except those for which `is_kept` is true and those being built.
+    pub(crate) async fn remove_images(&self, up_to: Epoch, is_kept: impl Fn(&str) -> bool) -> Result<(), Error> {
         self.pool.sweep().await;
         let object = self.register().object;
         for image in self.pool.backend.images().await? {
             let is_own = image_epoch(&object, &image).is_some_and(|epoch| epoch <= up_to);
-            if is_own && !stays(&image) && !self.pool.scratch.is_building(&image) {
+            if is_own && !is_kept(&image) && !self.pool.scratch.is_building(&image) {
                 self.pool.backend.remove_image(&image).await?;
             }
         }

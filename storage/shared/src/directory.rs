@@ -6,8 +6,8 @@
 //!                   images/<image>               a sparse raw file
 //!                   images/<image>@<snapshot>    a copy, which shares its blocks if the file server can clone files
 //! ```
-//! Only child processes access it: they can be killed when the server hangs, and a file that is open in the agent would
-//! block each new child when that closes it.
+//! Only child processes access the directory. They can be killed when the server hangs, whereas a file that is open in
+//! the agent would block every new child process when the child closes its inherited descriptor.
 
 mod locks;
 mod mount;
@@ -22,8 +22,8 @@ use basalt_runtime::{CommandRunner, Invocation, chain};
 use basalt_storage::{Error, Space, StorageHost};
 use serde_json::{Value, json};
 
-use crate::backend::{Backend, Fence, KernelClient, foreign};
-use crate::link::{LONG, Link, Outage};
+use crate::backend::{Backend, Fence, KernelClient, foreign_owner_message};
+use crate::link::{LONG_DEADLINE, Link, Outage};
 use crate::manifest::State;
 use crate::unique;
 
@@ -65,7 +65,7 @@ impl Directory {
     /// Returns the command that copies a file to a new one, which a crash may leave incomplete.
     fn copy(&self, from: &str, to: &str) -> Invocation {
         let script = r#"rm -f "$2"; cp --reflink=auto "$1" "$2" && sync "$2" images || { rm -f "$2"; exit 1; }"#;
-        self.script(script, &[from, to]).deadline(LONG)
+        self.script(script, &[from, to]).deadline(LONG_DEADLINE)
     }
 
     /// Returns the fields that `stat` prints in a format.
@@ -108,26 +108,26 @@ impl Backend for Directory {
             "driver": "file", "filename": format!("{}/{}", self.root(), file(image, snapshot)), "locking": "on",
             // In a live migration, two hosts have the file open.
             "cache": { "direct": true }, "discard": "unmap",
-            // A part of the fence: see `locks`.
+            // Required for fencing: see the `locks` module.
             "aio": "io_uring",
         })
     }
 
     async fn prepare(&self, is_new: bool) -> Result<(), Error> {
         self.check_mount().await?;
-        let found = match self.marked().await? {
+        let found = match self.read_marker().await? {
             None if is_new || self.has_images().await? => self.mark().await?,
             found => found,
         };
         match found {
             Some(found) if found == self.owner => Ok(()),
-            Some(found) => Err(self.refused(&foreign(&found, &format!("rm {}/owner", self.root())))),
-            None => Err(self.unmarked()),
+            Some(found) => Err(self.refused(&foreign_owner_message(&found, &format!("rm {}/owner", self.root())))),
+            None => Err(self.missing_marker_error()),
         }
     }
 
     async fn is_marked(&self) -> Result<bool, Error> {
-        Ok(self.marked().await?.as_ref() == Some(&self.owner))
+        Ok(self.read_marker().await?.as_ref() == Some(&self.owner))
     }
 
     async fn remove_marker(&self) -> Result<(), Error> {
@@ -138,13 +138,14 @@ impl Backend for Directory {
         let step = "measure pool";
         let output = self.probe(step, self.script("stat --file-system --format '%S %b %a' .", &[])).await?;
         let [block, total, free] = self.numbers(step, &output.unwrap_or_default())?;
-        // Afterwards, as it may succeed without the server.
+        // Check the mount last, because this check can succeed without the server.
         self.check_mount().await?;
         Ok(Space { total: total.saturating_mul(block), used: total.saturating_sub(free).saturating_mul(block) })
     }
 
     async fn keys(&self, register: &str) -> Result<Vec<u8>, Error> {
-        // The NFS client keeps a listing until the directory's time changes, which two changes in one tick leave the same.
+        // The NFS client caches a listing until the directory's timestamp changes, and can miss a second change within
+        // one clock tick. `touch` invalidates the cache.
         let script = r#"touch --no-create "registers/$1" || :; ls "registers/$1""#;
         Ok(self.run_if_exists("read register", self.script(script, &[register])).await?.unwrap_or_default())
     }
@@ -154,7 +155,7 @@ impl Backend for Directory {
     }
 
     async fn put(&self, register: &str, key: &str, value: &[u8]) -> Result<(), Error> {
-        // Another member may remove the empty directory in between.
+        // Try twice: another member may remove the empty directory between `mkdir` and `mv`.
         let script = r#"place() { mkdir -p "registers/$1" && mv -fT "$3" "registers/$1/$2"; }
             dd of="$3" bs=1M conv=fsync status=none && { place "$@" || place "$@"; } || { rm -f "$3"; exit 1; }
             sync "registers/$1" registers"#;
@@ -182,20 +183,20 @@ impl Backend for Directory {
         self.run("create image", self.script(script, &[&file(image, None), &size.to_string()])).await.map(drop)
     }
 
-    async fn clone_image(&self, (from, snapshot): (&State, &str), image: &str) -> Result<u32, Error> {
+    async fn clone_image(&self, from: &State, snapshot: &str, image: &str) -> Result<u32, Error> {
         self.run("copy image", self.copy(&file(&from.image, Some(snapshot)), &file(image, None))).await.map(|_| 0)
     }
 
     async fn set_image_size(&self, image: &str, size: u64) -> Result<(), Error> {
         let script = r#"truncate --no-create --size "$2" "$1"; sync "$1""#;
-        self.run("resize image", self.script(script, &[&file(image, None), &size.to_string()]).deadline(LONG))
+        self.run("resize image", self.script(script, &[&file(image, None), &size.to_string()]).deadline(LONG_DEADLINE))
             .await
             .map(drop)
     }
 
     async fn grow_image(&self, image: &str, size: u64) -> Result<(), Error> {
-        // `truncate` reads the size and then sets it, which shrinks the file if the host is suspended in between. NFS 4.1 has
-        // nothing else.
+        // `truncate` is only the fallback for NFS 4.1, which lacks `fallocate`. It reads the size and then sets it,
+        // which can shrink the file if the host is suspended in between.
         let script = r#"head -c 0 "$1"; fallocate --offset $(($2 - 1)) --length 1 "$1" || truncate --size ">$2" "$1"; sync "$1""#;
         self.run("grow image", self.script(script, &[&file(image, None), &size.to_string()])).await.map(drop)
     }
@@ -213,9 +214,9 @@ impl Backend for Directory {
     }
 
     async fn remove_image(&self, image: &str) -> Result<(), Error> {
-        // The image is last, as only that is listed.
+        // Remove the snapshots first: only the image is listed, so a retry would not find leftover snapshots.
         let command = self.script(r#"rm -f "$1"@*; rm -f "$1""#, &[&file(image, None)]);
-        self.run_at_once("remove image", command.deadline(LONG)).await
+        self.run_at_once("remove image", command.deadline(LONG_DEADLINE)).await
     }
 
     async fn take_snapshot(&self, image: &str, snapshot: &str) -> Result<(), Error> {
@@ -224,6 +225,6 @@ impl Backend for Directory {
 
     async fn remove_snapshot(&self, image: &str, snapshot: &str) -> Result<(), Error> {
         let command = self.script(r#"rm -f "$1""#, &[&file(image, Some(snapshot))]);
-        self.run_at_once("remove snapshot", command.deadline(LONG)).await
+        self.run_at_once("remove snapshot", command.deadline(LONG_DEADLINE)).await
     }
 }

@@ -1,5 +1,5 @@
-//! A state under construction, in an image that no manifest names. Nobody else knows it, so its client is not recorded, and
-//! it can be changed in ways that are not crash-safe.
+//! A volume state under construction, in an image that no manifest names. No other member knows the image, so its
+//! client is not recorded, and changes to it need not be crash-safe.
 
 use std::fs::File;
 use std::io;
@@ -18,7 +18,7 @@ use crate::scratch::Scratch;
 use crate::{SharedPool, files};
 
 /// The smallest ext4 with a journal.
-const LEAST_FILE_SYSTEM: u64 = 8 << 20;
+const MIN_FILE_SYSTEM_BYTES: u64 = 8 << 20;
 /// Names the origin of a volume that is made from other content, in errors.
 pub(crate) const ORIGIN: &str = "the volume's origin";
 
@@ -29,7 +29,7 @@ pub(crate) struct Draft {
     object: String,
     epoch: Epoch,
     pub(crate) content: Content,
-    /// `None` until it has an image.
+    /// `None` until the draft has an image.
     state: Option<State>,
     /// Archives that are not in the register yet.
     archives: Vec<(Archive, Vec<u8>)>,
@@ -38,7 +38,7 @@ pub(crate) struct Draft {
 }
 
 impl Draft {
-    pub(crate) fn new(pool: &SharedPool, (object, epoch): (String, Epoch), content: Content) -> Self {
+    pub(crate) fn new(pool: &SharedPool, object: String, epoch: Epoch, content: Content) -> Self {
         let scratch = Scratch::new(pool);
         Draft { scratch, object, epoch, content, state: None, archives: Vec::new(), has_files: false }
     }
@@ -59,11 +59,12 @@ impl Draft {
         self.state.clone().ok_or_else(|| Error::not_found("the state of the new volume"))
     }
 
-    /// Forgets the present state.
+    /// Discards the current state.
     pub(crate) async fn reset(&mut self) -> Result<(), Error> {
         self.export().close().await?;
         self.export().remove().await?;
-        (self.state, self.has_files) = (None, false);
+        self.state = None;
+        self.has_files = false;
         Ok(())
     }
 
@@ -74,10 +75,10 @@ impl Draft {
         Ok(image)
     }
 
-    /// Continues with an empty disk, which keeps the directory for its small files, or with an empty file system.
+    /// Makes an empty disk or an empty file system the current state. A disk keeps its directory of small files.
     pub(crate) async fn create(&mut self, size: u64) -> Result<(), Error> {
         let size = disk::rounded(size);
-        if self.content != Content::Block && size < LEAST_FILE_SYSTEM {
+        if self.content != Content::Block && size < MIN_FILE_SYSTEM_BYTES {
             return Err(Error::invalid("size", "a file system on shared storage needs at least 8MiB"));
         }
         let image = self.new_image().await?;
@@ -96,7 +97,7 @@ impl Draft {
         self.backend().blocking("create file system", close).await
     }
 
-    /// Continues with a clone of a snapshot of `from`, whose archives are in `register`.
+    /// Makes a clone of a snapshot of `from` the current state. The archives of `from` are read from `register`.
     pub(crate) async fn clone_of(
         &mut self,
         register: &Register<'_>,
@@ -105,7 +106,7 @@ impl Draft {
     ) -> Result<(), Error> {
         self.reset().await?;
         let image = self.new_image().await?;
-        let depth = self.backend().clone_image((from, snapshot), &image).await?;
+        let depth = self.backend().clone_image(from, snapshot, &image).await?;
         let mut state = State { image, depth, size: from.size, files: None };
         if let Some(archive) = &from.files {
             state.files = Some(self.add_archive(register.get(&archive.key()).await?));
@@ -139,7 +140,9 @@ impl Draft {
         }
         let state = self.state()?;
         let packed = self.archives.iter().find(|(archive, _)| Some(archive) == state.files.as_ref());
-        if let Some((_, bytes)) = packed.filter(|_| !self.has_files) {
+        if let Some((_, bytes)) = packed
+            && !self.has_files
+        {
             let bytes = bytes.clone();
             let directory = self.export().volume;
             self.backend().blocking("unpack files of disk", move || files::unpack(&bytes, &directory)).await?;
@@ -148,7 +151,7 @@ impl Draft {
         self.export().attached_disk(self.export().device(), state.size)
     }
 
-    /// Continues with the disk that is a file in its directory.
+    /// Copies the disk file in the draft's directory into a new image, which becomes the current state.
     pub(crate) async fn upload(&mut self) -> Result<(), Error> {
         let directory = self.export().volume;
         let size = disk::check(&directory, Content::Block, ORIGIN)?;
@@ -164,7 +167,7 @@ impl Draft {
         self.backend().blocking("write disk", write).await
     }
 
-    /// Continues with a file system of this size that has a copy of a directory.
+    /// Makes a new file system of this size the current state, and copies a directory into it.
     pub(crate) async fn copy_of(&mut self, from: PathBuf, size: u64) -> Result<(), Error> {
         self.create(size).await?;
         let to = self.export().volume;
@@ -177,7 +180,7 @@ impl Draft {
         })
     }
 
-    /// Changes the size of the image. What is beyond a smaller one is lost.
+    /// Changes the size of the image. Shrinking discards the data beyond the new size.
     pub(crate) async fn set_size(&mut self, size: u64) -> Result<(), Error> {
         let state = self.state()?;
         let size = disk::rounded(size);
@@ -202,7 +205,7 @@ impl Draft {
         self.set_size(size).await?;
         self.start().await?;
         match self.content {
-            Content::Block => self.export().has_grown(size).await,
+            Content::Block => self.export().extend_partition_table(size).await,
             Content::Files | Content::Iso => self.export().grow_file_system().await,
         }
     }
@@ -210,7 +213,7 @@ impl Draft {
     /// Copies the files to a smaller file system. `resize2fs` could not shrink the journal and the inode tables.
     async fn shrink(&mut self, size: u64) -> Result<(), Error> {
         self.attach().await?;
-        let mut smaller = Draft::new(&self.scratch.pool, (self.object.clone(), self.epoch), self.content);
+        let mut smaller = Draft::new(&self.scratch.pool, self.object.clone(), self.epoch, self.content);
         smaller.copy_of(self.export().volume, size).await?;
         smaller.flush_and_close().await?;
         self.reset().await?;
@@ -219,7 +222,7 @@ impl Draft {
         Ok(())
     }
 
-    /// Closing alone would not report a failed write.
+    /// Flushes before closing, because closing alone would not report a failed write.
     async fn flush_and_close(&self) -> Result<(), Error> {
         let export = self.export();
         if export.is_up() {
@@ -247,8 +250,8 @@ impl Draft {
         Ok(Snapshot { id, name, guid, begun: filesystem::now(), state })
     }
 
-    /// Stores the archives of these states. From now on, a manifest may name its images.
-    pub(crate) async fn offer(&mut self, register: &Register<'_>, states: Vec<&State>) -> Result<(), Error> {
+    /// Prepares for a commit: stores the archives that `states` refer to, and gives up ownership of the draft's images.
+    pub(crate) async fn prepare_commit(&mut self, register: &Register<'_>, states: Vec<&State>) -> Result<(), Error> {
         for (archive, bytes) in &self.archives {
             if states.iter().any(|state| state.files.as_ref() == Some(archive)) {
                 register.put(&archive.key(), bytes).await?;
@@ -260,10 +263,10 @@ impl Draft {
 }
 
 impl Export<'_> {
-    /// Moves the partition table at the end of a disk that has grown, unless a guest has the disk.
-    pub(crate) async fn has_grown(&self, size: u64) -> Result<(), Error> {
+    /// Moves the backup partition table to the new end of a grown disk, unless a guest is using the disk.
+    pub(crate) async fn extend_partition_table(&self, size: u64) -> Result<(), Error> {
         let device = self.device();
-        let extend = move || disk::has_grown(&File::options().read(true).write(true).open(device)?, size);
+        let extend = move || disk::extend_partition_table(&File::options().read(true).write(true).open(device)?, size);
         self.backend.blocking("grow disk", extend).await
     }
 }

@@ -13,16 +13,16 @@ use tokio::time::timeout;
 use crate::export::{BUSY_PAUSE, daemons, is_mount, text};
 use crate::mapping::Mapping;
 
-/// How long flushing, and then closing, may take when the lease has ended, and when the host shuts down.
-const AT_LEASE_END: Duration = Duration::from_secs(2);
-const AT_SHUTDOWN: Duration = Duration::from_secs(60);
+/// Timeouts for flushing and for closing an export: after the member's lease has expired, and at host shutdown.
+const LEASE_END_TIMEOUT: Duration = Duration::from_secs(2);
+const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Ends the export of a volume, and with that its lock, so that another member can take over.
 pub async fn end_export(runner: &dyn CommandRunner, state_dir: &Path, pool: &PoolName, id: VolumeId) -> io::Result<()> {
-    end(runner, &StorageHost::pools_dir(state_dir).join(pool.as_str()), id, AT_LEASE_END).await
+    end(runner, &StorageHost::pools_dir(state_dir).join(pool.as_str()), id, LEASE_END_TIMEOUT).await
 }
 
-/// Ends the exports of all volumes. Later in the host's shutdown, there is no network to flush them through.
+/// Ends the exports of all volumes. Must run early in the host's shutdown, while the network is up for flushing.
 pub async fn end_exports(runner: &dyn CommandRunner, state_dir: &Path) {
     let entries = |directory: &Path| fs::read_dir(directory).into_iter().flatten().flatten();
     let mut ends = Vec::new();
@@ -30,7 +30,7 @@ pub async fn end_exports(runner: &dyn CommandRunner, state_dir: &Path) {
         let ids = entries(&pool.path().join("devices")).filter_map(|entry| entry.file_name().to_str()?.parse().ok());
         ends.extend(ids.map(|id| (pool.path(), id)));
     }
-    for ended in join_all(ends.iter().map(|(pool, id)| end(runner, pool, *id, AT_SHUTDOWN))).await {
+    for ended in join_all(ends.iter().map(|(pool, id)| end(runner, pool, *id, SHUTDOWN_TIMEOUT))).await {
         if let Err(error) = ended {
             tracing::warn!(%error, "cannot close a shared volume");
         }
@@ -43,9 +43,9 @@ async fn end(runner: &dyn CommandRunner, pool: &Path, id: VolumeId, limit: Durat
     let found = daemons(&directory)?;
     let mapping = Mapping(&directory);
     if (!found.is_empty() || mapping.device().is_some()) && is_mount(&volume) {
-        // Without its mount point, writes through an old path fail.
+        // Removing the mount point makes writes through an old path fail.
         let script = r#"sync -f "$0" && umount --no-canonicalize "$0" && rmdir "$0""#;
-        // Not a deadline of the command, which cannot be killed while the storage hangs.
+        // Use a timeout instead of a command deadline, because the command cannot be killed while the storage hangs.
         let unmounted = timeout(limit, runner.run(Invocation::new("sh").args(["-c", script, &text(&volume)]))).await;
         if !matches!(unmounted, Ok(Ok(_))) {
             tracing::warn!(volume = %id, "closing a volume that cannot be unmounted");
@@ -61,7 +61,7 @@ async fn end(runner: &dyn CommandRunner, pool: &Path, id: VolumeId, limit: Durat
             tokio::time::sleep(BUSY_PAUSE).await;
         }
     };
-    // The next holder fences a mapping that stays.
+    // If the mapping remains, the next holder fences it.
     if timeout(limit, unmap).await.is_err() || mapping.find().is_some() {
         tracing::warn!(volume = %id, "cannot unmap a volume");
     }

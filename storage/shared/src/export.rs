@@ -5,7 +5,8 @@
 //!               pid      of the daemon, which outlives the agent
 //!               device   a link to `export`, once that or the mapping may be used
 //! ```
-//! The mounts are accessed only by child processes here, because they hang while the storage does.
+//! This module accesses the mounts only through child processes, because an access hangs while the storage is
+//! unreachable.
 
 mod mount;
 
@@ -27,7 +28,7 @@ pub(crate) use mount::is_mount;
 use mount::{Mount, mount};
 
 use crate::backend::Backend;
-use crate::link::LONG;
+use crate::link::LONG_DEADLINE;
 use crate::manifest::State;
 use crate::mapping::Mapping;
 
@@ -35,7 +36,7 @@ const DAEMON: &str = "qemu-storage-daemon";
 /// How long the daemon may take to close its image.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(30);
 const DISCARD_TIMEOUT: Duration = Duration::from_secs(15);
-/// A device is released a moment after it was unmounted.
+/// Limits for retrying a busy device, which the kernel releases only a moment after the unmount.
 const BUSY_ATTEMPTS: usize = 50;
 pub(crate) const BUSY_PAUSE: Duration = Duration::from_millis(20);
 
@@ -66,7 +67,8 @@ impl Export<'_> {
         self.directory.join("export")
     }
 
-    /// The path for users. As a link, it is never taken for an unchanged file by its inode, which all exports share.
+    /// Returns the path through which the export is used. It is a symbolic link, so that callers do not detect
+    /// unchanged files by inode number, which is the same for all exports.
     pub(crate) fn device(&self) -> PathBuf {
         self.directory.join("device")
     }
@@ -84,7 +86,7 @@ impl Export<'_> {
         })
     }
 
-    /// Maps an image, and returns whether the kernel can do that. The export must be closed.
+    /// Maps an image through the kernel's client. Returns `false` if that is not possible. The export must be closed.
     pub(crate) async fn map(&self, image: &str) -> Result<bool, Error> {
         let Some(client) = self.backend.kernel_client() else { return Ok(false) };
         let failed = |error| self.backend.failed("map image", error);
@@ -114,8 +116,10 @@ impl Export<'_> {
             Source::ReadOnly(image, snapshot) => (self.backend.node(image, snapshot), false),
             Source::Overlay(state) => (self.overlay(state).await?, true),
         };
-        (node["node-name"], node["read-only"]) = ("image".into(), (!writable).into());
-        // QEMU inspects its disks after it has dropped its privileges. Only root can open the file.
+        node["node-name"] = "image".into();
+        node["read-only"] = (!writable).into();
+        // `allow-other` is needed because QEMU inspects its disks after dropping privileges. Only root can open the
+        // file.
         let export = json!({
             "type": "fuse", "id": "image", "node-name": "image", "mountpoint": text(&self.file()),
             "writable": writable, "allow-other": "on",
@@ -131,7 +135,7 @@ impl Export<'_> {
             ])
             .directory("/");
         self.backend.runner().run(command).await.map(drop).map_err(|error| match error.stderr().trim() {
-            said if said.contains("Unknown driver") => {
+            stderr if stderr.contains("Unknown driver") => {
                 Error::unsupported(self.backend.place(), "QEMU has no RBD client: apt-get install qemu-block-extra")
             }
             _ => Error::exec(self.backend.place(), step, error),
@@ -143,13 +147,14 @@ impl Export<'_> {
         let file = text(&self.directory.join("overlay"));
         let mut backing = self.backend.node(&state.image, None);
         let create = Invocation::new("qemu-img").args(["create", "-q", "-f", "qcow2", &file, &state.size.to_string()]);
-        self.backend.on_host("create overlay", create).await?;
-        // A former holder may still have its lock.
-        (backing["read-only"], backing["force-share"]) = (true.into(), true.into());
+        self.backend.run_on_host("create overlay", create).await?;
+        // A former holder may still have the image locked.
+        backing["read-only"] = true.into();
+        backing["force-share"] = true.into();
         Ok(json!({ "driver": "qcow2", "file": { "driver": "file", "filename": file }, "backing": backing }))
     }
 
-    /// Lets users have the device.
+    /// Creates the `device` link, which marks the export as ready for use.
     pub(crate) fn publish(&self) -> Result<(), Error> {
         block_in_place(|| {
             std::os::unix::fs::symlink("export", self.device())
@@ -157,25 +162,27 @@ impl Export<'_> {
         })
     }
 
-    /// Writes what the host has cached of the file system or the device.
+    /// Flushes the host's cache of the file system or the device.
     pub(crate) async fn sync(&self) -> Result<(), Error> {
         let device = self.mapping().device().unwrap_or_else(|| self.file());
         let args = if self.is_mounted() { ["-f".into(), text(&self.volume)] } else { ["--".into(), text(&device)] };
-        self.backend.on_host("flush volume", Invocation::new("sync").args(args).deadline(LONG)).await
+        self.backend.run_on_host("flush volume", Invocation::new("sync").args(args).deadline(LONG_DEADLINE)).await
     }
 
-    /// Whether the client is fenced or has lost its lock, or ext4 has stopped writing after an error. Both are permanent.
+    /// Whether the client is fenced or has lost its lock, or ext4 has stopped writing after an error. Both are
+    /// permanent.
     pub(crate) async fn has_failed(&self, is_writable: bool) -> bool {
         let (device, flag) = match self.mapping().device() {
             Some(device) => (device, Some("iflag=direct")),
-            // Opening the file empties the kernel's cache of it.
+            // No direct I/O is needed: opening the FUSE file drops its page cache.
             None => (self.file(), None),
         };
         let read = Invocation::new("dd").args([&format!("if={}", text(&device)), "of=/dev/null", "count=1"]).args(flag);
-        if self.backend.runner().run(read.deadline(LONG)).await.is_err_and(|error| error.exit_code().is_some()) {
+        if self.backend.runner().run(read.deadline(LONG_DEADLINE)).await.is_err_and(|error| error.exit_code().is_some())
+        {
             return true;
         }
-        // Only a change reveals an aborted journal: not all kernels show it in the mount options.
+        // Only a write reveals an aborted journal: not all kernels show it in the mount options.
         let directory = self.volume.clone();
         let is_aborted = move || {
             let created = File::options().write(true).custom_flags(OFlag::O_TMPFILE.bits()).open(directory);
@@ -184,10 +191,10 @@ impl Export<'_> {
         is_writable && self.is_mounted() && self.backend.blocking("test volume", is_aborted).await.unwrap_or(false)
     }
 
-    /// Closes the export. If anything on this host still uses it, that is [`Error::Busy`], and it stays as it is.
+    /// Closes the export. If it is still in use on this host, returns [`Error::Busy`] and leaves it usable.
     pub(crate) async fn close(&self) -> Result<(), Error> {
         let mounted = mount(&self.volume);
-        // An interrupted mount may have left one.
+        // An interrupted mount may have left a loop device.
         self.release_loop_devices().await?;
         self.unmount(&[]).await?;
         for _ in 0..BUSY_ATTEMPTS {
@@ -198,7 +205,7 @@ impl Export<'_> {
             }
             tokio::time::sleep(BUSY_PAUSE).await;
         }
-        // A container has the file system in its own namespace.
+        // A container still has the file system mounted in its own namespace, so restore the host's mount.
         if let Some(Mount { is_writable }) = mounted {
             self.mount(is_writable).await?;
         }
@@ -225,8 +232,8 @@ impl Export<'_> {
         for daemon in daemons(&self.directory).map_err(|error| self.backend.failed("close image", error))? {
             daemon.kill().map_err(|error| self.backend.failed("close image", error))?;
         }
-        // Nothing ends the writes of a mapping.
-        tokio::time::timeout(CLOSE_TIMEOUT, self.force_close()).await.unwrap_or_else(|_| Err(waiting()))
+        // The pending writes of a kernel mapping cannot be aborted, so this may time out too.
+        tokio::time::timeout(CLOSE_TIMEOUT, self.force_close()).await.unwrap_or_else(|_| Err(storage_hangs_error()))
     }
 
     async fn stop(&self) -> Result<(), Error> {
@@ -236,7 +243,7 @@ impl Export<'_> {
         }
         ignore_missing(fs::remove_file(self.device())).map_err(failed)?;
         if !self.unmap(true).await? {
-            return Err(waiting());
+            return Err(storage_hangs_error());
         }
         for daemon in daemons(&self.directory).map_err(failed)? {
             if !daemon.terminate(CLOSE_TIMEOUT).await.map_err(failed)? {
@@ -244,7 +251,7 @@ impl Export<'_> {
                 daemon.ended().await.map_err(failed)?;
             }
         }
-        // It fails once nothing is mounted there.
+        // Remove all stacked mounts. The call fails once none is left.
         while block_in_place(|| umount2(&self.file(), MntFlags::MNT_DETACH | MntFlags::UMOUNT_NOFOLLOW)).is_ok() {}
         Ok(())
     }
@@ -260,7 +267,7 @@ impl Export<'_> {
     }
 }
 
-fn waiting() -> Error {
+fn storage_hangs_error() -> Error {
     Error::Busy { what: "the volume".into(), why: "its device still waits for the storage".into() }
 }
 
@@ -274,7 +281,8 @@ fn is_daemon(directory: &Path, pid: u32) -> bool {
     line.is_ok_and(|line| line.split(|byte| *byte == 0).any(|argument| argument == own.as_bytes()))
 }
 
-/// Also finds a daemon whose start was interrupted before it wrote its pid.
+/// Finds the daemons of an export by command line, including any whose start was interrupted before it wrote its pid
+/// file.
 pub(crate) fn daemons(directory: &Path) -> io::Result<Vec<Process>> {
     let pids = fs::read_dir("/proc")?.filter_map(|entry| entry.ok()?.file_name().to_str()?.parse().ok());
     Ok(pids.filter(|pid| is_daemon(directory, *pid)).filter_map(Process::find).collect())

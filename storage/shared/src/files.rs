@@ -1,5 +1,5 @@
-//! The small files beside a disk: firmware variables, the TPM's state, templates. They are in a local directory, so that
-//! nothing is mounted on two members during a live migration, and are saved as an archive. Everything here blocks.
+//! The small files beside a disk: firmware variables, the TPM's state, templates. They are in a local directory, so
+//! that nothing is mounted on two members during a live migration, and are saved as an archive. Everything here blocks.
 
 use std::fs::Metadata;
 use std::hash::{DefaultHasher, Hash, Hasher};
@@ -13,9 +13,9 @@ use basalt_runtime::ignore_missing;
 use basalt_storage::disk::STATE;
 use basalt_storage::{filesystem, make_directory};
 
-const MOST_BYTES: u64 = 16 << 20;
+const MAX_BYTES: u64 = 16 << 20;
 /// A file may change again within this time without getting another timestamp.
-const TICK: Duration = Duration::from_millis(50);
+const TIMESTAMP_GRANULARITY: Duration = Duration::from_millis(50);
 
 /// Returns the entries below a directory, parents first, with relative paths.
 fn entries(directory: &Path) -> io::Result<Vec<(PathBuf, Metadata)>> {
@@ -35,7 +35,7 @@ fn entries(directory: &Path) -> io::Result<Vec<(PathBuf, Metadata)>> {
                 continue;
             }
             bytes += metadata.len().max(512);
-            if bytes > MOST_BYTES {
+            if bytes > MAX_BYTES {
                 let why = "the files beside a disk, such as saved memory, exceed the limit of 16 MiB on shared storage";
                 return Err(io::Error::other(why));
             }
@@ -55,7 +55,7 @@ pub(crate) fn digest(directory: &Path) -> io::Result<u64> {
         path.hash(&mut hasher);
         if !metadata.is_dir() {
             let modified = metadata.modified()?;
-            let is_recent = now.duration_since(modified).is_ok_and(|age| age < TICK);
+            let is_recent = now.duration_since(modified).is_ok_and(|age| age < TIMESTAMP_GRANULARITY);
             (metadata.ino(), metadata.len(), if is_recent { now } else { modified }).hash(&mut hasher);
         }
     }
@@ -80,11 +80,11 @@ pub(crate) fn pack(directory: &Path) -> io::Result<Vec<u8>> {
     archive.into_inner()?.finish()
 }
 
-/// Follows no link: the TPM's directory belongs to an unprivileged user.
+/// Reads a file without following symbolic links, because the TPM's directory belongs to an unprivileged user.
 fn read(directory: &Path, path: &Path) -> io::Result<Vec<u8>> {
     let file = basalt_storage::confined::Tree::open(directory)?.open_file(path)?;
     let mut content = Vec::new();
-    io::Read::read_to_end(&mut io::Read::take(file, MOST_BYTES), &mut content)?;
+    io::Read::read_to_end(&mut io::Read::take(file, MAX_BYTES), &mut content)?;
     Ok(content)
 }
 
@@ -97,7 +97,8 @@ pub(crate) fn unpack(bytes: &[u8], directory: &Path) -> io::Result<()> {
     archive.unpack(directory)
 }
 
-/// Like `unpack`, and durably: after a crash of the host, damaged files would replace the archive.
+/// Like `unpack`, but durable, and returns the digest. Otherwise files damaged by a host crash would later be saved
+/// over the archive.
 pub(crate) fn install(bytes: &[u8], directory: &Path) -> io::Result<u64> {
     unpack(bytes, directory)?;
     filesystem::sync(directory)?;

@@ -1,5 +1,5 @@
-//! Unpacked images: a register with a manifest, and an image with one snapshot that volumes are cloned from. Members that
-//! unpack the same image at once each add a complete copy.
+//! Unpacked images: a register with a manifest, and an image with one snapshot that volumes are cloned from. Members
+//! that unpack the same image at once each add a complete copy.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -27,14 +27,14 @@ fn register_of<'a>(backend: &'a dyn Backend, fingerprint: &Fingerprint) -> Regis
     Register { backend, object: format!("{PREFIX}{fingerprint}") }
 }
 
-/// Returns the images that these stored ones belong to.
+/// Returns the fingerprints of the unpacked images among these backend image names.
 pub(crate) fn fingerprints(images: &[String]) -> BTreeSet<Fingerprint> {
     let of = |image: &String| Fingerprint::new(image.strip_prefix(PREFIX)?.split_once('.')?.0).ok();
     images.iter().filter_map(of).collect()
 }
 
 pub(crate) async fn destroy(backend: &dyn Backend, fingerprint: &Fingerprint) -> Result<(), Error> {
-    // In this order, a copy that another member makes meanwhile is not removed while it is registered.
+    // List before removing the register, so that a copy that another member registers concurrently is not removed.
     let images = backend.images().await?;
     let register = register_of(backend, fingerprint);
     register.destroy().await?;
@@ -46,7 +46,7 @@ pub(crate) async fn destroy(backend: &dyn Backend, fingerprint: &Fingerprint) ->
 
 /// Returns the size of a file system for a directory, with room for a journal that suits a larger one. Blocks.
 fn space_for(directory: &Path) -> io::Result<u64> {
-    // The bytes of a file system for each of its inodes.
+    // The default bytes-per-inode ratio of ext4.
     const INODE: u64 = 16 << 10;
     let mut bytes: u64 = 0;
     Tree::open(directory)?.walk(&mut |_, node, visit| -> io::Result<()> {
@@ -65,13 +65,14 @@ impl SharedPool {
         let keys = register.keys().await?;
         let cloned = match register.manifest(&keys).await? {
             Some(manifest) => {
-                disk::same(manifest.content, draft.content, &origin)?;
+                disk::check_content(manifest.content, draft.content, &origin)?;
                 draft.clone_of(&register, &manifest.current, &snapshot_name(SNAPSHOT, manifest.epoch)).await
             }
             None => Err(Error::not_found(format!("{origin} in {}", self.backend.place()))),
         };
         if matches!(cloned, Err(Error::NotFound { .. })) {
-            // It was removed, or its agent killed, while it was being registered. The next request unpacks it again.
+            // The image was removed, or the agent was killed, during registration. The next request unpacks the image
+            // again.
             register.remove(register::latest(&keys).into_iter().collect()).await?;
         }
         cloned
@@ -87,7 +88,7 @@ impl SharedPool {
         let job = Job { place: "the state directory", files, into: &into, limits, progress };
         unpack::unpack(backend.runner(), job).await?;
         let content = if fs::exists(into.join(disk::DISK)) { Content::Block } else { Content::Files };
-        let mut draft = Draft::new(self, (object, Epoch::default()), content);
+        let mut draft = Draft::new(self, object, Epoch::default(), content);
         if content == Content::Block {
             let to = draft.export().volume;
             empty_directory(backend, &to).await?;
@@ -118,7 +119,7 @@ impl Images for SharedPool {
             if self.has(fingerprint).await? {
                 return Ok(());
             }
-            draft.offer(&register, vec![&current]).await?;
+            draft.prepare_commit(&register, vec![&current]).await?;
             let epoch = Epoch::default();
             let content = draft.content;
             let manifest = Manifest {

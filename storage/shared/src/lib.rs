@@ -10,10 +10,10 @@
 //!               tmp/<n>/               the same for an image that is being built or viewed
 //! ```
 //!
-//! **Invariants.** A writer is recorded, or has locked its file, before it writes. A claim fences all writers of earlier
-//! holders before the volume is used. Only guests change an image in place: everything else makes a new image, and commits
-//! a manifest that names it. Images are removed only after a commit has shown that nobody has claimed the volume since.
-//! Data is destroyed only with the consent of the [`Custodian`].
+//! **Invariants.** A writer is recorded, or has locked its file, before it writes. A claim fences all writers of
+//! earlier holders before the volume is used. Only guests change an image in place: everything else makes a new image,
+//! and commits a manifest that names it. Images are removed only after a commit has shown that nobody has claimed the
+//! volume since. Data is destroyed only with the consent of the [`Custodian`].
 //!
 //! **Failure.** Every call can be repeated after a crash or an error. `list` and `find` answer from the local records.
 //! After a timeout, calls fail at once until a probe succeeds.
@@ -63,13 +63,13 @@ use records::Records;
 pub use settings::Settings;
 pub use survey::Stored;
 
-/// What the cluster says about the volumes of one pool.
+/// Answers from the cluster state which member may use the volumes of one pool.
 #[async_trait]
 pub trait Custodian: Send + Sync + Debug {
     /// Returns what this member may do with a volume, from a state that may be out of date.
     fn custody(&self, id: VolumeId) -> Custody;
 
-    /// The same, as a quorum knows it now.
+    /// Like `custody`, but from a linearizable read that a quorum has confirmed.
     async fn confirm(&self, id: VolumeId) -> Result<Custody, Error>;
 
     /// Whether another member can be expected to release its volumes by itself.
@@ -88,13 +88,13 @@ pub struct Member {
     pub cluster: Uuid,
     pub node: NodeId,
     pub custodian: Arc<dyn Custodian>,
-    /// A configuration file in place of that of the default Ceph cluster.
+    /// Path of a configuration file that replaces the default Ceph cluster's file.
     pub conf: Option<String>,
     /// Whether file systems on Ceph may use the kernel's RBD client.
     pub may_map: bool,
 }
 
-/// An open pool. A process must have only one for each directory.
+/// An open shared pool. A process must have only one instance per pool directory.
 #[derive(Debug)]
 pub struct SharedPool {
     this: Weak<Self>,
@@ -121,11 +121,11 @@ impl SharedPool {
         // A member that has mounted another export must not begin a second pool there.
         backend.prepare(records.all().is_empty() && !member.custodian.is_open_elsewhere()).await?;
         let prepare = move || {
-            // Guests with other ids pass through `volumes`.
+            // `volumes` must be searchable by the unprivileged user ids of guests.
             for (name, mode) in [("records", 0o700), ("volumes", 0o711), ("devices", 0o700), ("tmp", 0o700)] {
                 make_directory(&directory.join(name), mode)?;
             }
-            // Paths are compared with those of mounts.
+            // Canonicalize, because paths are compared with those in the mount table.
             directory.canonicalize()
         };
         let base = backend.blocking("make directories", prepare).await?;
@@ -155,7 +155,7 @@ impl SharedPool {
         self.records.get(id).is_some()
     }
 
-    /// Returns the epoch under which it does.
+    /// Returns the epoch under which this member holds or has joined a volume.
     pub fn epoch(&self, id: VolumeId) -> Option<Epoch> {
         self.records.get(id).map(|record| record.epoch)
     }
@@ -167,7 +167,8 @@ impl SharedPool {
 
 /// Removes a pool with its unpacked images. Refused while it has volumes; a missing pool is a success.
 ///
-/// Every member does so, and one may be late. The empty OSD pool or directory therefore stays: it may be in use again by then.
+/// Every member calls this function, possibly much later. The empty OSD pool or directory is therefore kept: it may be
+/// in use again by then.
 pub async fn remove(host: &StorageHost, settings: &Settings) -> Result<(), Error> {
     let backend = settings.backend(host);
     let directory = host.pool_dir(&settings.name);
@@ -204,7 +205,7 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// Returns a part of a name that no other object has.
+/// Returns a random suffix for object names.
 fn unique() -> String {
     format!("{:012x}", Uuid::new_v4().as_u128() & 0xffff_ffff_ffff)
 }

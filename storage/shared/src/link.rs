@@ -1,4 +1,4 @@
-//! Limits the calls to a pool's storage, and fails them at once while that does not respond.
+//! Limits concurrent calls to a pool's storage, and fails calls immediately while the storage is unreachable.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -9,12 +9,12 @@ use basalt_runtime::{CommandRunner, ExecError, Invocation};
 use basalt_storage::{Error, StorageHost};
 use tokio::sync::{Semaphore, SemaphorePermit};
 
-/// Limit for a call that visits all data of an image.
-pub(crate) const LONG: Duration = Duration::from_secs(24 * 3600);
-/// Number of calls of each kind that run at once.
-const AT_ONCE: usize = 8;
+/// Deadline for a call that processes all data of an image.
+pub(crate) const LONG_DEADLINE: Duration = Duration::from_secs(24 * 3600);
+/// Maximum number of concurrent calls, for short and for long calls separately.
+const MAX_CONCURRENT_CALLS: usize = 8;
 
-/// What is reported while the storage does not respond.
+/// The messages that are reported while the storage does not respond.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Outage {
     pub(crate) fault: &'static str,
@@ -39,12 +39,12 @@ impl Link {
             place: format!("pool {name}"),
             outage,
             is_unreachable: AtomicBool::new(false),
-            short_calls: Semaphore::new(AT_ONCE),
-            long_calls: Semaphore::new(AT_ONCE),
+            short_calls: Semaphore::new(MAX_CONCURRENT_CALLS),
+            long_calls: Semaphore::new(MAX_CONCURRENT_CALLS),
         }
     }
 
-    /// Says what is wrong, if the last call has timed out.
+    /// Describes the outage, if the last call has timed out.
     pub(crate) fn fault(&self) -> Option<&'static str> {
         self.is_unreachable.load(Ordering::Relaxed).then_some(self.outage.fault)
     }
@@ -55,13 +55,13 @@ impl Link {
 
     /// Waits until a command may run.
     pub(crate) async fn admit(&self, command: &Invocation) -> Result<Option<SemaphorePermit<'_>>, Error> {
-        let calls = if command.deadline == LONG { &self.long_calls } else { &self.short_calls };
+        let calls = if command.deadline == LONG_DEADLINE { &self.long_calls } else { &self.short_calls };
         self.check_reachable()?;
         let permit = calls.acquire().await.ok();
         self.check_reachable().map(|()| permit)
     }
 
-    /// Lets calls through again.
+    /// Marks the storage as reachable again.
     pub(crate) fn note_answer(&self) {
         self.is_unreachable.store(false, Ordering::Relaxed);
     }

@@ -1,4 +1,4 @@
-//! What a volume consists of. This is a stored format.
+//! The manifest, which lists the images and snapshots of a volume. This is a stored format.
 
 use basalt_model::{Epoch, SnapshotId};
 use basalt_storage::{Content, Error, Guid, Point};
@@ -9,9 +9,9 @@ pub(crate) struct Manifest {
     /// The first field, so that a later version is refused before any field that it has changed.
     #[serde(default)]
     pub(crate) version: Version,
-    /// The volume's stamp.
+    /// The epoch that is stamped on the volume.
     pub(crate) epoch: Epoch,
-    /// Whether a user has made it, and it is not the root of an instance.
+    /// Whether this is a storage volume, as opposed to the root volume of an instance.
     pub(crate) custom: bool,
     /// A disk is the image itself. Files and ISO images are in an ext4 on it.
     pub(crate) content: Content,
@@ -57,7 +57,7 @@ pub(crate) struct State {
     pub(crate) image: String,
     /// Number of ancestors of the image.
     pub(crate) depth: u32,
-    /// Of the image, in bytes.
+    /// Size of the image in bytes.
     pub(crate) size: u64,
     /// The small files of a disk.
     pub(crate) files: Option<Archive>,
@@ -71,10 +71,10 @@ pub(crate) struct Archive(pub(crate) Epoch, pub(crate) String);
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Snapshot {
     pub(crate) id: SnapshotId,
-    /// Its name in the storage has the epoch of its holder, so that a former one cannot take it again.
+    /// The snapshot's name in the storage. It includes the holder's epoch, so that a former holder cannot overwrite it.
     pub(crate) name: String,
     pub(crate) guid: Guid,
-    /// The second since 1970 in which it was begun.
+    /// When the snapshot was started, in seconds since the Unix epoch.
     pub(crate) begun: i64,
     pub(crate) state: State,
 }

@@ -4,14 +4,14 @@
 //!   <directory>/image    a link whose text is the image's name, made before it is mapped
 //!               mapped   a link to the device whose client is recorded
 //! ```
-//! The kernel reuses the numbers of devices, so a device counts only while it has that image.
+//! The kernel reuses device numbers, so a device belongs to the mapping only while it maps the recorded image.
 
 use std::io;
 use std::path::{Path, PathBuf};
 
 use basalt_runtime::{CommandRunner, ExecError, Invocation, block_in_place, fs, ignore_missing};
 
-use crate::link::LONG;
+use crate::link::LONG_DEADLINE;
 
 const BUS: &str = "/sys/bus/rbd";
 const PREFIX: &str = "/dev/rbd";
@@ -22,7 +22,8 @@ const BUSY: [&str; 2] = ["Device or resource busy", "Operation now in progress"]
 pub(crate) struct Mapping<'a>(pub(crate) &'a Path);
 
 impl Mapping<'_> {
-    /// Notes the image first, so that a device is found even if the agent is killed before it learns its name.
+    /// Records the image's name before mapping, so that the device can be found even if the agent is killed before it
+    /// learns the device's path.
     pub(crate) fn begin(self, image: &str) -> io::Result<()> {
         block_in_place(|| {
             ignore_missing(std::fs::remove_file(self.0.join("mapped")))?;
@@ -60,10 +61,10 @@ impl Mapping<'_> {
             let file = if fs::exists(&single) { single } else { format!("{BUS}/remove") };
             let request = if is_forced { format!("{number} force") } else { number.clone() };
             let command = Invocation::new("tee").arg(file).stdin(request.as_bytes()).env("LC_ALL", "C");
-            match runner.run(command.deadline(LONG)).await {
+            match runner.run(command.deadline(LONG_DEADLINE)).await {
                 Err(error) if BUSY.iter().any(|text| error.stderr().contains(text)) => return Ok(false),
                 Err(error) if self.has_image(&number) => return Err(error),
-                // The guard may have been first.
+                // The guard process may have removed the device first.
                 Ok(_) | Err(_) => {}
             }
         }

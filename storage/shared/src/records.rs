@@ -1,4 +1,5 @@
-//! What this member knows of the volumes that it holds. Only the holder changes a manifest, so its record is the truth.
+//! Local records of the volumes that this member holds. Only the holder changes a manifest, so its record is
+//! authoritative.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -20,7 +21,7 @@ pub(crate) struct Record {
     pub(crate) epoch: Epoch,
     /// Number of the last commit that was attempted.
     pub(crate) sequence: u64,
-    /// Whether that commit may have put another manifest into the register.
+    /// Whether the last commit failed and may still have written its manifest to the register.
     pub(crate) is_in_doubt: bool,
     /// Whether the volume is only open for a live migration, and not claimed yet.
     pub(crate) is_joined: bool,
@@ -28,12 +29,12 @@ pub(crate) struct Record {
     pub(crate) manifest: Option<Manifest>,
     /// The archive that the directory of a disk was made from, or last saved as.
     pub(crate) unpacked: Option<Archive>,
-    /// Digest of the names, sizes and times in that directory then.
+    /// Digest of the names, sizes and times in that directory when it was unpacked or saved.
     pub(crate) digest: u64,
 }
 
 impl Record {
-    /// Returns the epoch that is stamped on the volume, if that is complete.
+    /// Returns the epoch that is stamped on the volume, or `None` if the volume is incomplete.
     pub(crate) fn stamp(&self) -> Option<Epoch> {
         self.manifest.as_ref().map(|manifest| if self.is_joined { self.epoch } else { manifest.epoch })
     }
@@ -54,7 +55,7 @@ pub(crate) struct Records {
 }
 
 impl Records {
-    /// Blocks.
+    /// Loads all records from `directory`. Does blocking I/O.
     pub(crate) fn read(directory: PathBuf) -> io::Result<Self> {
         let mut all = BTreeMap::new();
         let entries = match fs::read_dir(&directory) {
@@ -79,7 +80,7 @@ impl Records {
         lock(&self.all).keys().copied().collect()
     }
 
-    /// Writes or removes a record, first on the disk. Blocks.
+    /// Writes or removes a record, first on disk and then in memory. Does blocking I/O.
     pub(crate) fn set(&self, id: VolumeId, record: Option<Record>) -> io::Result<()> {
         let directory = Tree::open(&self.directory)?;
         let name = format!("{id}.json");

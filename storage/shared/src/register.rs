@@ -12,7 +12,7 @@ use basalt_storage::Error;
 use crate::backend::Backend;
 use crate::manifest::{Archive, Manifest};
 
-/// A key. Each is written by one member.
+/// A key in a register. Each key is written by only one member.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Key {
     pub(crate) epoch: Epoch,
@@ -21,7 +21,7 @@ pub(crate) struct Key {
 
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Entry {
-    /// The value is a manifest. Of all, that with the highest epoch and sequence number counts.
+    /// The value is a manifest. The manifest with the highest epoch and sequence number is the current one.
     Manifest(u64),
     /// This member holds the volume, and may have changes that are not in the storage yet.
     Holder(NodeId),
@@ -86,7 +86,8 @@ impl Archive {
     }
 }
 
-/// Returns the highest epoch under which the volume was claimed. The target of a live migration has only a client.
+/// Returns the highest epoch under which the volume was claimed. Client keys are not claims: the target of a live
+/// migration adds one before it claims the volume.
 pub(crate) fn claimed(keys: &[Key]) -> Epoch {
     let claims = keys.iter().filter(|key| matches!(key.entry, Entry::Manifest(_) | Entry::Holder(_)));
     claims.map(|key| key.epoch).max().unwrap_or_default()
@@ -112,7 +113,8 @@ impl Register<'_> {
         self.backend.get(&self.object, &key.to_string()).await
     }
 
-    /// Reads the latest complete manifest among the keys. An agent that is killed while it writes one may leave a part of it.
+    /// Reads the latest complete manifest among the keys. An agent that is killed while it writes one may leave a part
+    /// of it.
     pub(crate) async fn manifest(&self, keys: &[Key]) -> Result<Option<Manifest>, Error> {
         let manifests: BTreeSet<&Key> = keys.iter().filter(|key| key.is_manifest()).collect();
         for key in manifests.into_iter().rev() {

@@ -1,5 +1,5 @@
-//! Temporary exports, for images that are being built or viewed. They cannot be closed where they are dropped, so the next
-//! sweep does that.
+//! Temporary exports, for images that are being built or viewed. Closing is asynchronous and cannot run in `Drop`, so
+//! the next sweep closes dropped exports.
 
 use std::collections::BTreeSet;
 use std::path::PathBuf;
@@ -35,7 +35,7 @@ impl Registry {
 pub(crate) struct Scratch {
     pub(crate) pool: Arc<SharedPool>,
     directory: PathBuf,
-    /// Images that are removed with it.
+    /// Images that are removed after this value is dropped.
     images: Vec<String>,
 }
 
@@ -48,19 +48,20 @@ impl Scratch {
         self.pool.export_in(self.directory.clone())
     }
 
-    /// Takes charge of an image that is about to be created.
+    /// Takes ownership of an image that is about to be created.
     pub(crate) fn add_image(&mut self, image: &str) {
         lock(&self.pool.scratch.building).insert(image.to_owned());
         self.images.push(image.to_owned());
     }
 
-    /// Leaves its images to the garbage collection of their volume, before a commit that may name them even if it fails.
+    /// Hands the images over to their volume's garbage collection. Call this before a commit, which may refer to them
+    /// even if it fails.
     pub(crate) fn disown_images(&mut self) {
         let images = std::mem::take(&mut self.images);
         lock(&self.pool.scratch.building).retain(|image| !images.contains(image));
     }
 
-    /// Takes charge of the images of another one.
+    /// Takes ownership of the images of `other`.
     pub(crate) fn adopt_images(&mut self, other: &mut Scratch) {
         self.images.append(&mut other.images);
     }
@@ -79,7 +80,8 @@ impl SharedPool {
         Export { backend: &*self.backend, volume: directory.join("volume"), directory }
     }
 
-    /// Queues what an earlier process has left for the next sweep. Its images are garbage of their volumes.
+    /// Queues the temporary directories of an earlier process for the next sweep. The corresponding images are left to
+    /// the garbage collection of their volumes.
     pub(crate) fn adopt_scratch(&self) -> Result<(), Error> {
         let entries = fs::read_dir(self.base.join("tmp")).map_err(|error| self.backend.failed("open", error))?;
         let left = entries.flatten().map(|entry| Dropped { directory: entry.path(), images: Vec::new() });
@@ -87,9 +89,9 @@ impl SharedPool {
         Ok(())
     }
 
-    /// Closes and removes what was dropped. What fails waits for the next sweep.
+    /// Closes and removes the dropped exports. Failures are retried by the next sweep.
     pub(crate) async fn sweep(&self) {
-        let _alone = self.scratch.sweeping.lock().await;
+        let _guard = self.scratch.sweeping.lock().await;
         let all = lock(&self.scratch.dropped).clone();
         for dropped in all {
             match self.clear(&dropped).await {
@@ -103,7 +105,7 @@ impl SharedPool {
         let export = self.export_in(dropped.directory.clone());
         export.force_close().await?;
         export.remove().await?;
-        // Clones first.
+        // Reverse order removes clones before their parents.
         for image in dropped.images.iter().rev() {
             self.backend.remove_image(image).await?;
         }

@@ -1,4 +1,4 @@
-//! Where the storage of a pool is.
+//! The location of a shared pool's storage.
 
 use std::collections::BTreeMap;
 
@@ -11,7 +11,7 @@ use crate::backend::Backend;
 use crate::ceph::{self, Ceph};
 use crate::directory::{self, Directory};
 
-/// The checked keys of a pool.
+/// The validated configuration of a pool.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Settings {
     pub(crate) name: PoolName,

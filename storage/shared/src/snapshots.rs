@@ -1,4 +1,4 @@
-//! Snapshots. A restore clones one into a new current image, which is atomic and takes no time.
+//! Snapshots of shared volumes. A restore clones the snapshot into a new current image, which is atomic and fast.
 
 use std::fs::File;
 
@@ -17,7 +17,7 @@ use crate::{SharedPool, files};
 
 impl Volume<'_> {
     /// Takes a snapshot of the current image, and returns the state in it.
-    pub(crate) async fn freeze_state(&self, snapshot: &str) -> Result<State, Error> {
+    pub(crate) async fn snapshot_current(&self, snapshot: &str) -> Result<State, Error> {
         let manifest = self.manifest()?;
         self.pool.check_space().await?;
         if manifest.content != Content::Files {
@@ -97,7 +97,7 @@ impl Snapshots for SharedPool {
             return Ok(());
         }
         let name = snapshot_name(snapshot, volume.record().epoch);
-        let state = volume.freeze_state(&name).await?;
+        let state = volume.snapshot_current(&name).await?;
         let mut manifest = volume.manifest()?;
         manifest.snapshots.push(Snapshot { id: snapshot, name, guid: snapshot.into(), begun, state });
         volume.commit(manifest).await
@@ -108,7 +108,7 @@ impl Snapshots for SharedPool {
     }
 
     async fn guids(&self, id: VolumeId) -> Result<Vec<(SnapshotId, Guid)>, Error> {
-        let manifest = self.look(id).await?.and_then(|record| record.manifest);
+        let manifest = self.current_record(id).await?.and_then(|record| record.manifest);
         Ok(manifest.into_iter().flat_map(|manifest| manifest.snapshots).map(|taken| (taken.id, taken.guid)).collect())
     }
 
@@ -119,7 +119,7 @@ impl Snapshots for SharedPool {
         volume.clone_into(&mut draft, Point::Snapshot(snapshot)).await?;
         if manifest.content == Content::Files {
             match draft.fit(manifest.current.size).await {
-                // Files that exceed the present size keep that of the snapshot.
+                // If the files do not fit into the current size, the volume keeps the snapshot's size.
                 Err(error) if error.kind() == ErrorKind::Invalid => {}
                 fitted => fitted?,
             }
@@ -129,7 +129,8 @@ impl Snapshots for SharedPool {
     }
 
     async fn remove(&self, id: VolumeId, snapshot: SnapshotId) -> Result<(), Error> {
-        // In a full pool, a commit has failed, and repeating it needs the space.
+        // A commit may have failed because the pool is full. Free the snapshot's space first, so that it can be
+        // repeated.
         let doubted = self.records.get(id).filter(|record| record.is_in_doubt).and_then(|record| record.manifest);
         if let Some(Ok(Snapshot { name, state, .. })) = doubted.as_ref().map(|manifest| manifest.snapshot(snapshot)) {
             self.backend.remove_snapshot(&state.image, name).await?;
@@ -137,7 +138,7 @@ impl Snapshots for SharedPool {
         let volume = self.enter(id, Access::Change).await?;
         let Some(mut manifest) = volume.record().manifest else { return Ok(()) };
         let Ok(Snapshot { name, state, .. }) = manifest.snapshot(snapshot).cloned() else { return Ok(()) };
-        // Before the commit, after which a repeated call would not know the image.
+        // Remove the snapshot before the commit, after which a retry could no longer find the image.
         self.backend.remove_snapshot(&state.image, &name).await?;
         manifest.snapshots.retain(|taken| taken.id != snapshot);
         let is_unused = manifest.states().all(|other| other.image != state.image);
@@ -149,12 +150,12 @@ impl Snapshots for SharedPool {
     }
 
     async fn usage(&self, id: VolumeId, snapshot: SnapshotId) -> Result<u64, Error> {
-        self.look_at_manifest(id).await?.snapshot(snapshot)?;
+        self.current_manifest(id).await?.snapshot(snapshot)?;
         Err(Error::unsupported(format!("snapshot {snapshot}"), "its usage is not tracked on shared storage"))
     }
 
     async fn size(&self, id: VolumeId, snapshot: SnapshotId) -> Result<u64, Error> {
-        Ok(self.look_at_manifest(id).await?.snapshot(snapshot)?.state.size)
+        Ok(self.current_manifest(id).await?.snapshot(snapshot)?.state.size)
     }
 
     async fn view(&self, id: VolumeId, point: Point) -> Result<TreeView, Error> {

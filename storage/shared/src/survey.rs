@@ -10,7 +10,7 @@ use crate::SharedPool;
 /// A volume as it is in the storage.
 #[derive(Debug)]
 pub struct Stored {
-    /// Its stamp.
+    /// The epoch that is stamped on the volume.
     pub epoch: Epoch,
     /// The lowest epoch under which a claim fences all of its holders and clients.
     pub next_epoch: Epoch,

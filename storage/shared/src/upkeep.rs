@@ -1,5 +1,5 @@
-//! Background work of a pool: saves the small files of disks, claims joined volumes, closes idle exports, and removes
-//! temporary images. Each volume has its own task, so that one which waits delays no other.
+//! Background maintenance of a pool: saves the small files of disks, claims joined volumes, closes idle exports, and
+//! removes temporary images. Each volume has its own task, so a blocked volume does not delay the others.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};
@@ -16,42 +16,42 @@ use crate::export::Export;
 use crate::{SharedPool, lock};
 
 const TICK: Duration = Duration::from_secs(1);
-const AFTER_FAILURE: Duration = Duration::from_secs(10);
+const RETRY_INTERVAL: Duration = Duration::from_secs(10);
 /// How long the export of a volume without guests stays open. Its daemon takes about 45 MB, and holds a lock.
-const IDLE: Duration = Duration::from_secs(60);
+const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 /// How long the measured usage of an image is valid.
-const USAGE: Duration = Duration::from_secs(300);
+const USAGE_CACHE_TIME: Duration = Duration::from_secs(300);
 
-/// What this process has done with a volume.
+/// In-memory state of a volume, for background maintenance.
 #[derive(Debug, Default)]
 pub(crate) struct Activity {
-    /// When it was last attached, unless it was closed since.
+    /// When the volume was last attached. `None` if it has been closed since.
     used: Option<Instant>,
-    /// Whether a snapshot may have left its file system frozen.
+    /// Whether a snapshot may have left the volume's file system frozen.
     is_frozen: bool,
     /// An image, its usage in bytes, and when that was measured.
     usage: Option<(String, u64, Instant)>,
 }
 
 pub(crate) async fn run(pool: Weak<SharedPool>) {
-    // `None` is the key of the sweep.
+    // The key `None` belongs to the task that sweeps temporary images.
     let mut tasks: BTreeMap<Option<VolumeId>, Task<()>> = BTreeMap::new();
     loop {
         tokio::time::sleep(TICK).await;
         let Some(pool) = pool.upgrade() else { continue };
         tasks.retain(|_, task| !task.is_finished());
         for id in pool.records.all().into_iter().map(Some).chain([None]) {
-            tasks.entry(id).or_insert_with(|| spawn("shared volume", tend(Arc::clone(&pool), id)));
+            tasks.entry(id).or_insert_with(|| spawn("shared volume", maintain(Arc::clone(&pool), id)));
         }
     }
 }
 
-async fn tend(pool: Arc<SharedPool>, id: Option<VolumeId>) {
+async fn maintain(pool: Arc<SharedPool>, id: Option<VolumeId>) {
     let Some(id) = id else { return pool.sweep().await };
-    if let Err(error) = Box::pin(pool.tend(id)).await {
+    if let Err(error) = Box::pin(pool.maintain(id)).await {
         tracing::warn!(volume = %id, error = chain(&error), "cannot save or close a shared volume; trying again");
         drop(pool);
-        tokio::time::sleep(AFTER_FAILURE).await;
+        tokio::time::sleep(RETRY_INTERVAL).await;
     }
 }
 
@@ -74,10 +74,11 @@ impl SharedPool {
 
     pub(crate) fn known_usage(&self, id: VolumeId, image: &str) -> Option<u64> {
         let (of, bytes, at) = self.with_activity(id, |activity| activity.usage.clone())?;
-        (of == image && at.elapsed() < USAGE).then_some(bytes)
+        (of == image && at.elapsed() < USAGE_CACHE_TIME).then_some(bytes)
     }
 
-    /// Takes over what an earlier process has left, which may have been killed during a snapshot.
+    /// Takes over the exports and temporary directories of an earlier process. That process may have been killed during
+    /// a snapshot, so mounted file systems are assumed to be frozen.
     pub(crate) fn adopt_leftovers(&self) -> Result<(), Error> {
         let is_open = |export: Export<'_>| export.is_up() || export.is_mounted() || export.mapping().find().is_some();
         for id in self.records.all().into_iter().filter(|id| is_open(self.export(*id))) {
@@ -89,20 +90,20 @@ impl SharedPool {
         self.adopt_scratch()
     }
 
-    async fn tend(&self, id: VolumeId) -> Result<(), Error> {
+    async fn maintain(&self, id: VolumeId) -> Result<(), Error> {
         let is_held = matches!(self.member.custodian.custody(id), Custody::Hold(_));
         let volume = self.lock(id).await;
         volume.thaw().await;
         let record = volume.record();
-        let Some(manifest) = record.manifest.as_ref().filter(|_| is_held && self.backend.link().fault().is_none())
-        else {
+        let Some(manifest) = &record.manifest else { return Ok(()) };
+        if !is_held || self.backend.link().fault().is_some() {
             return Ok(());
-        };
+        }
         if record.is_joined || record.is_in_doubt || volume.unsaved_files().await?.is_some() {
             drop(volume);
             return self.enter(id, Access::Change).await?.save_files().await;
         }
-        let is_due = self.with_activity(id, |activity| activity.used.is_some_and(|at| at.elapsed() > IDLE));
+        let is_due = self.with_activity(id, |activity| activity.used.is_some_and(|at| at.elapsed() > IDLE_TIMEOUT));
         if is_due && !manifest.remote {
             volume.close_if_idle().await?;
         }
@@ -114,7 +115,7 @@ impl Volume<'_> {
     /// Thaws the file system if a snapshot has frozen it.
     pub(crate) async fn thaw(&self) {
         if self.pool.with_activity(self.id, |activity| activity.is_frozen) {
-            // It fails if the file system is not frozen.
+            // Thawing fails harmlessly if the file system is not frozen.
             let _ = self.export().freeze(false).await;
             self.pool.with_activity(self.id, |activity| activity.is_frozen = false);
         }

@@ -16,15 +16,15 @@ use crate::records::Record;
 
 impl SharedPool {
     /// Returns the record of a volume. Unless a claim is due, this waits neither for the storage nor for other calls.
-    pub(crate) async fn look(&self, id: VolumeId) -> Result<Option<Record>, Error> {
-        if self.due_claim(id, Access::Look).is_some() {
-            self.enter(id, Access::Look).await?;
+    pub(crate) async fn current_record(&self, id: VolumeId) -> Result<Option<Record>, Error> {
+        if self.required_claim(id, Access::Read).is_some() {
+            self.enter(id, Access::Read).await?;
         }
         Ok(self.records.get(id))
     }
 
-    pub(crate) async fn look_at_manifest(&self, id: VolumeId) -> Result<Manifest, Error> {
-        let manifest = self.look(id).await?.and_then(|record| record.manifest);
+    pub(crate) async fn current_manifest(&self, id: VolumeId) -> Result<Manifest, Error> {
+        let manifest = self.current_record(id).await?.and_then(|record| record.manifest);
         manifest.ok_or_else(|| Error::not_found(format!("volume {id}")))
     }
 }
@@ -40,35 +40,35 @@ impl Volume<'_> {
         if !manifest.remote {
             self.attach().await?;
             let device = export.device();
-            // The daemon grows the image, and learns of its size in no other way.
+            // Grow the image through the export, which is the only way for the daemon to learn the new size.
             let grow = move || {
                 let file = std::fs::File::options().write(true).open(device)?;
                 if file.metadata()?.len() < size { file.set_len(size) } else { Ok(()) }
             };
             self.blocking("grow disk", grow).await?;
-            export.has_grown(size).await?;
+            export.extend_partition_table(size).await?;
         } else {
-            // An interrupted call may have left it.
+            // An interrupted call may have left an export.
             export.force_close().await?;
             let is_unused = !backend.has_writer(image).await?;
             backend.grow_image(image, size).await?;
-            // A guest that runs moves its partition table itself.
+            // A running guest moves its backup partition table itself.
             if is_unused {
                 let extended = match self.export_recorded(image, &[]).await {
-                    Ok(()) => export.has_grown(size).await,
+                    Ok(()) => export.extend_partition_table(size).await,
                     failed => failed,
                 };
                 export.force_close().await.and(extended)?;
             }
         }
-        // An interrupted call may have asked for more.
+        // Read the actual size: an interrupted call may have grown the image further.
         let size = backend.image_size(image).await?;
         self.commit(Manifest { current: State { size, ..manifest.current }, ..manifest }).await?;
         // The engine reads the size from the disk's description.
         self.attach().await.map(drop)
     }
 
-    /// Resizes a file system in a clone, which then replaces it.
+    /// Resizes a file system in a clone, which then replaces the current image.
     async fn resize_files(&self, manifest: Manifest, size: u64) -> Result<(), Error> {
         match self.detach().await {
             Err(Error::Busy { .. }) => {
@@ -93,8 +93,8 @@ impl Volumes for SharedPool {
     }
 
     async fn find(&self, id: VolumeId) -> Result<Option<FoundVolume>, Error> {
-        let record = match self.look(id).await? {
-            // It may be deleted before it was ever used here.
+        let record = match self.current_record(id).await? {
+            // A volume can be deleted before this member has ever used it, so check the register.
             None if self.member.custodian.custody(id) == Custody::Delete => {
                 (!self.register(id).keys().await?.is_empty()).then(Record::default)
             }
@@ -136,8 +136,9 @@ impl Volumes for SharedPool {
     }
 
     async fn resize(&self, id: VolumeId, size: Option<u64>, _: Accounting) -> Result<(), Error> {
-        // Each start asks for the size that the volume has, also before a live migration is committed.
-        let found = self.look_at_manifest(id).await?;
+        // Return early without a claim if the size is unchanged: every start calls this, even on the target of an
+        // uncommitted live migration.
+        let found = self.current_manifest(id).await?;
         let is_new = |size: &u64| found.content == Content::Iso || disk::rounded(*size) != found.current.size;
         let Some(size) = size.filter(is_new) else { return Ok(()) };
         let volume = self.enter(id, Access::Change).await?;
@@ -156,7 +157,8 @@ impl Volumes for SharedPool {
     }
 
     async fn usage(&self, id: VolumeId) -> Result<u64, Error> {
-        let (State { image, size, .. }, export) = (self.look_at_manifest(id).await?.current, self.export(id));
+        let State { image, size, .. } = self.current_manifest(id).await?.current;
+        let export = self.export(id);
         if export.is_mounted() {
             let directory = export.volume;
             return Ok(self.backend.blocking("measure volume", move || filesystem::space(&directory)).await?.used);
@@ -173,7 +175,7 @@ impl Volumes for SharedPool {
         self.measure().await
     }
 
-    /// Images, and disks of unknown size, are staged there.
+    /// Images and disks of unknown size are staged in the pool's local directory.
     fn on_state_disk(&self) -> Option<&std::path::Path> {
         Some(&self.base)
     }

@@ -183,7 +183,8 @@ impl CommandRunner for Failing {
         let left = self.0.fetch_sub(1, Ordering::SeqCst);
         let program = invocation.program.clone();
         let output = if left >= 0 { Some(HostRunner.run(invocation).await) } else { None };
-        output.filter(|_| left > 0).unwrap_or(Err(ExecError::Io { program, source: std::io::Error::other("killed") }))
+        let output = if left > 0 { output } else { None };
+        output.unwrap_or(Err(ExecError::Io { program, source: std::io::Error::other("killed") }))
     }
 
     async fn stream(&self, invocation: Invocation) -> Result<Streaming, ExecError> {

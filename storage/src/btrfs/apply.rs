@@ -1,8 +1,8 @@
-//! Makes the changes of a stream in a directory, on any file system.
+//! Applies the commands of a Btrfs send stream to a directory, on any file system.
 //!
 //! A stream comes from another server but contains data from a guest, so nothing in it is trusted: every path is opened
-//! through [`crate::confined`], which follows no link, and only regular files are written. That is why this is not left to
-//! `btrfs receive`, which a stream can make write through links and device nodes. Blocks.
+//! through [`crate::confined`], which follows no link, and only regular files are written. That is why this is not left
+//! to `btrfs receive`, which a stream can make write through links and device nodes. Blocks.
 
 use std::fs::File;
 use std::io::{self, Read};
@@ -17,18 +17,19 @@ use crate::image::pack::is_unsupported_xattr;
 use crate::shift::Ids;
 use crate::{sparse, transfer};
 
-/// Where the changes are made.
+/// The directory that a stream is applied to.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Target<'a> {
-    /// A directory with the state that the stream changes. Nobody else knows it.
+    /// A private directory that contains the stream's parent state.
     pub(crate) directory: &'a Path,
-    /// A copy of that state, which keeps what is removed or overwritten, as some of it may be needed later.
+    /// An unmodified copy of the parent state. Clone commands may refer to data that the stream has removed or
+    /// overwritten.
     pub(crate) before: Option<&'a Path>,
-    /// Whether it is the directory of a volume, which keeps its owner and mode and gets no stamps.
+    /// Whether `directory` is the top of a volume, which keeps its owner and mode and must not receive stamp files.
     pub(crate) is_volume: bool,
 }
 
-/// Makes all changes up to the end mark of a stream.
+/// Applies all commands up to the end mark of a stream.
 pub(crate) fn apply(target: Target<'_>, head: Head, stream: &mut Stream<impl Read>) -> io::Result<()> {
     let before = target.before.map(Tree::open).transpose()?;
     let tree = Tree::open(target.directory)?;
@@ -52,7 +53,7 @@ struct Changes {
 
 impl Changes {
     fn make(&mut self, command: Command<'_>) -> io::Result<()> {
-        let path = self.allowed(command.path(Attribute::Path)?)?;
+        let path = self.check_not_stamp(command.path(Attribute::Path)?)?;
         let tree = &self.tree;
         match command.kind {
             Kind::Write => return write(self.file(path)?, command),
@@ -66,39 +67,40 @@ impl Changes {
             Kind::Fifo => tree.mknod(path, NodeKind::Fifo, 0o600, 0),
             Kind::Socket => tree.mknod(path, NodeKind::Socket, 0o600, 0),
             Kind::Symlink => tree.symlink(command.path(Attribute::PathLink)?, path),
-            Kind::Rename => tree.rename(path, self.allowed(command.path(Attribute::PathTo)?)?),
-            Kind::Link => tree.hard_link(self.allowed(command.path(Attribute::PathLink)?)?, path),
+            Kind::Rename => tree.rename(path, self.check_not_stamp(command.path(Attribute::PathTo)?)?),
+            Kind::Link => tree.hard_link(self.check_not_stamp(command.path(Attribute::PathLink)?)?, path),
             Kind::Unlink | Kind::RemoveDirectory => tree.remove(path),
             Kind::Mode | Kind::Owner if self.is_volume && path.as_os_str().is_empty() => Ok(()),
             Kind::Mode => tree.chmod(path, command.small(Attribute::Mode)? & 0o7777),
             Kind::Owner => owner(&tree.node(path)?, command, &Ids::default()),
             Kind::Times => tree.node(path)?.set_modified(command.time(Attribute::Modified)?),
             Kind::SetXattr | Kind::RemoveXattr => match xattr(&tree.node(path)?, command)? {
-                // The volume then comes as files, which can do without.
+                // The transfer then falls back to sending files, which can drop ACLs.
                 Some(_) => Err(bad("has an ACL that the pool cannot store")),
                 None => Ok(()),
             },
             Kind::Subvolume | Kind::Snapshot | Kind::End => Err(bad("restarts before its end")),
         }?;
-        // Entries are created in the top directory, which has a default ACL only if it is the guest's.
+        // Remove inherited ACLs. Entries are created in the top directory, which can have a default ACL only in a
+        // guest's own subvolume.
         let is_new = matches!(command.kind, Kind::File | Kind::Directory | Kind::Device | Kind::Fifo | Kind::Socket);
         if is_new && !self.is_volume {
             tree.node(path)?.remove_acls()?;
         }
-        // The name may mean another file now.
+        // Close the cached file: its path may refer to another file now.
         self.written = None;
         Ok(())
     }
 
-    /// The path, unless it is that of a stamp: a stream brings none, and those of the state that it changes are ours.
-    fn allowed<'b>(&self, path: &'b Path) -> io::Result<&'b Path> {
+    /// Returns `path`, unless it names a stamp file. Only this host may write the stamps of a volume.
+    fn check_not_stamp<'b>(&self, path: &'b Path) -> io::Result<&'b Path> {
         let is = |stamp: &&str| {
             path.components().filter(|part| *part != Component::CurDir).eq(Path::new(stamp).components())
         };
         if self.is_volume && transfer::STAMPS.iter().any(is) { Err(bad("contains a stamp")) } else { Ok(path) }
     }
 
-    /// The regular file at this path.
+    /// Opens the regular file at `path` for writing, or returns the cached one.
     fn file(&mut self, path: &Path) -> io::Result<&File> {
         let written = match self.written.take().filter(|(written, _)| written == path) {
             Some(written) => written,
@@ -107,7 +109,7 @@ impl Changes {
         Ok(&self.written.insert(written).1)
     }
 
-    /// Data that another file has, or had.
+    /// Applies a clone command, which copies a range from a file of the new state or of the parent state.
     fn clone_range(&mut self, path: &Path, command: Command<'_>) -> io::Result<()> {
         let name = command.uuid(Attribute::CloneUuid)?;
         let source = command.path(Attribute::ClonePath)?;
@@ -120,7 +122,7 @@ impl Changes {
     }
 }
 
-/// Writes data. Zeros become a hole: that is how version 1 sends one, and how older kernels do in any version.
+/// Applies a write command. Zeros become a hole, because version 1 streams and older kernels send holes as zeros.
 pub fn write(file: &File, command: Command<'_>) -> io::Result<()> {
     let at = command.number(Attribute::Offset)?;
     let data = command.value(Attribute::Data)?;
@@ -132,7 +134,7 @@ pub fn write(file: &File, command: Command<'_>) -> io::Result<()> {
     if file.metadata()?.len() < end { file.set_len(end) } else { Ok(()) }
 }
 
-/// Makes a hole. The kernel sends no other allocation.
+/// Applies a fallocate command. Only hole punching is supported, as the kernel sends no other mode.
 pub fn punch(file: &File, command: Command<'_>) -> io::Result<()> {
     let hole = FallocateFlags::PUNCH_HOLE | FallocateFlags::KEEP_SIZE;
     if command.value(Attribute::AllocateMode)? != hole.bits().to_le_bytes() {
@@ -141,7 +143,7 @@ pub fn punch(file: &File, command: Command<'_>) -> io::Result<()> {
     sparse::punch(file, command.number(Attribute::Offset)?, command.number(Attribute::Size)?)
 }
 
-/// Copies a part of a file: both share it where the file system can do that.
+/// Copies the range of a clone command, with a reflink if the file system supports that.
 pub fn share(from: &File, to: &File, command: Command<'_>) -> io::Result<()> {
     let mut read_at = command.number(Attribute::CloneOffset)?;
     let mut write_at = command.number(Attribute::Offset)?;
@@ -156,22 +158,22 @@ pub fn share(from: &File, to: &File, command: Command<'_>) -> io::Result<()> {
     Ok(())
 }
 
-/// Changes the owner of an entry. `ids` says how the other server has shifted it.
+/// Applies a chown command. `ids` translates the IDs that the sending server has shifted.
 pub fn owner(node: &Node, command: Command<'_>, ids: &Ids) -> io::Result<()> {
     let id = |attribute| match command.small(attribute)? {
         u32::MAX => Err(bad("has an invalid owner")),
         id => Ok(id),
     };
     node.chown(ids.user(id(Attribute::Uid)?), ids.group(id(Attribute::Gid)?))?;
-    // That has cleared the bits of set-uid programs. A stream only mentions modes that have changed.
+    // Restore the set-uid and set-gid bits that chown has cleared: a stream includes a mode only if it has changed.
     match node.attributes() {
         found if found.kind == NodeKind::File && found.mode & 0o6000 != 0 => node.chmod(found.mode),
         _ => Ok(()),
     }
 }
 
-/// Sets or removes an extended attribute, if volumes take it along. For an ACL that the file system cannot store, returns the
-/// bits that the mode may keep.
+/// Sets or removes an extended attribute, if it is one that transfers include. For an ACL that the file system cannot
+/// store, returns the mask of the mode bits that are safe to keep.
 pub fn xattr(node: &Node, command: Command<'_>) -> io::Result<Option<u32>> {
     let name = command.path(Attribute::XattrName)?.as_os_str();
     if !transfer::is_sent_xattr(name.as_encoded_bytes()) {
@@ -187,7 +189,7 @@ pub fn xattr(node: &Node, command: Command<'_>) -> io::Result<Option<u32>> {
         Some(Errno::OPNOTSUPP) if command.kind == Kind::SetXattr && name.starts_with(b"system.posix_acl_") => {
             Ok(Some(acl::mode_limit(name, command.value(Attribute::XattrValue)?)))
         }
-        // The file system has none, or did not take this one.
+        // The attribute to remove does not exist, for example because the file system could not store it.
         Some(Errno::NODATA) => Ok(None),
         Some(_) if done.as_ref().is_err_and(|error| is_unsupported_xattr(name, error)) => Ok(None),
         Some(_) | None => done.map(|()| None),

@@ -1,9 +1,9 @@
-//! Limits of subvolumes. btrfs counts their space only where that was asked for, as it makes many steps slower: here with
-//! the first limit. Disks of virtual machines never get one: what their guests overwrite may count twice.
+//! Size limits of subvolumes, through Btrfs quota groups. Space accounting slows down many operations, so it is enabled
+//! only when the first limit is set. VM disks never get a limit, because overwritten data may be counted twice.
 //!
-//! A volume shares its size with the subvolumes that its guest has made in it: each is limited to what the others leave, and
-//! that is [adjusted](Limits::adjust) as they change. The size itself is then recorded as the volume's limit for exclusive
-//! bytes, which is never reached first.
+//! A volume shares its size with the subvolumes that its guest has created in it: each is limited to the space that the
+//! others leave, and the limits are [adjusted](Limits::adjust) as usage changes. The total size is then stored as the
+//! volume's limit for exclusive bytes, which is never reached first.
 
 use std::fs::File;
 use std::io;
@@ -14,26 +14,26 @@ use super::call::{self, Limit};
 use super::subvolumes::{Pool, Subvolumes};
 use crate::dir::Limits;
 
-/// The tree with what is counted, and the kinds of its items.
-const QUOTAS: u64 = 8;
-const STATUS: u32 = 240;
-const SPACE: u32 = 242;
-const LIMIT: u32 = 244;
-/// Flags of the status.
-const RECOUNTING: u64 = 2;
+/// The id of the quota tree, and the key types of its items.
+const QUOTA_TREE: u64 = 8;
+const STATUS_ITEM: u32 = 240;
+const USAGE_ITEM: u32 = 242;
+const LIMIT_ITEM: u32 = 244;
+/// Flags in the quota status item.
+const RESCANNING: u64 = 2;
 const INCONSISTENT: u64 = 4;
 
-/// What is counted of a subvolume.
+/// The accounted space of a subvolume.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(super) struct Counted {
-    /// Bytes that it holds.
+    /// Referenced bytes, including shared extents.
     pub(super) all: u64,
-    /// Bytes that no other one holds.
+    /// Bytes that no other subvolume references.
     pub(super) own: u64,
 }
 
 impl Pool {
-    /// What is counted of a subvolume and of those in it, when they were last on disk.
+    /// Returns the space of a subvolume and its nested subvolumes as of the last commit, or `None` without accounting.
     pub(super) fn counted(&self, top: u64) -> io::Result<Option<Counted>> {
         let Some(mut sum) = self.counted_alone(top)? else { return Ok(None) };
         for nested in self.below(top)? {
@@ -44,18 +44,18 @@ impl Pool {
     }
 
     fn counted_alone(&self, id: u64) -> io::Result<Option<Counted>> {
-        let item = self.quota_item(SPACE, id)?;
+        let item = self.quota_item(USAGE_ITEM, id)?;
         Ok(item.and_then(|item| Some(Counted { all: call::number(&item, 8)?, own: call::number(&item, 24)? })))
     }
 
     fn limit(&self, id: u64) -> io::Result<Limit> {
-        let item = self.quota_item(LIMIT, id)?.unwrap_or_default();
+        let item = self.quota_item(LIMIT_ITEM, id)?.unwrap_or_default();
         let flags = call::number(&item, 0).unwrap_or(0);
-        let read = |flag: u64, at| call::number(&item, at).filter(|_| flags & flag != 0);
+        let read = |flag: u64, at| if flags & flag != 0 { call::number(&item, at) } else { None };
         Ok(Limit { referenced: read(1, 8), exclusive: read(2, 16) })
     }
 
-    /// The limit of a subvolume together with those in it.
+    /// Returns the total limit of a subvolume and its nested subvolumes.
     fn size(&self, top: u64) -> io::Result<Option<u64>> {
         self.limit(top).map(|limit| limit.exclusive.or(limit.referenced))
     }
@@ -65,16 +65,17 @@ impl Pool {
         if self.limit(id)? == limit { Ok(()) } else { call::set_limit(&self.directory, id, limit) }
     }
 
-    /// Limits a subvolume and each one in it to what the others leave of `size`.
-    fn share(&self, top: u64, size: Option<u64>) -> io::Result<()> {
+    /// Limits a subvolume and each nested subvolume to the part of `size` that the others do not use.
+    fn distribute_limit(&self, top: u64, size: Option<u64>) -> io::Result<()> {
         let ids: Vec<u64> = std::iter::once(top).chain(self.below(top)?.iter().map(|nested| nested.id)).collect();
-        let held = ids.iter().map(|id| Ok(self.counted_alone(*id)?.unwrap_or_default().all));
-        let held = held.collect::<io::Result<Vec<u64>>>()?;
-        let total = held.iter().copied().fold(0, u64::saturating_add);
-        for (&id, held) in ids.iter().zip(held) {
-            let referenced = size.map(|size| size.saturating_sub(total - held));
-            match self.set_limit(id, Limit { referenced, exclusive: size.filter(|_| id == top && ids.len() > 1) }) {
-                // The guest has removed it meanwhile.
+        let used_bytes = ids.iter().map(|id| Ok(self.counted_alone(*id)?.unwrap_or_default().all));
+        let used_bytes = used_bytes.collect::<io::Result<Vec<u64>>>()?;
+        let total = used_bytes.iter().copied().fold(0, u64::saturating_add);
+        for (&id, used_bytes) in ids.iter().zip(used_bytes) {
+            let referenced = size.map(|size| size.saturating_sub(total - used_bytes));
+            let exclusive = if id == top && ids.len() > 1 { size } else { None };
+            match self.set_limit(id, Limit { referenced, exclusive }) {
+                // The guest has removed the nested subvolume concurrently.
                 Err(error) if id != top && error.kind() == io::ErrorKind::NotFound => {}
                 set => set?,
             }
@@ -83,8 +84,8 @@ impl Pool {
     }
 
     fn quota_item(&self, kind: u32, id: u64) -> io::Result<Option<Vec<u8>>> {
-        match call::items(&self.directory, QUOTAS, 0, kind, id..=id) {
-            // There is no such tree as long as nothing is counted.
+        match call::items(&self.directory, QUOTA_TREE, 0, kind, id..=id) {
+            // The quota tree does not exist until accounting is enabled.
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
             items => Ok(items?.pop().map(|item| item.content)),
         }
@@ -101,7 +102,7 @@ impl Limits for Subvolumes {
             return Ok(counted);
         }
         tracing::info!(pool = %directory.display(), "btrfs starts space accounting for subvolumes");
-        call::count_space(&self.pool()?.directory)?;
+        call::enable_quotas(&self.pool()?.directory)?;
         Ok(self.counted(directory)?.unwrap_or(0))
     }
 
@@ -115,25 +116,28 @@ impl Limits for Subvolumes {
 
     fn set_limit(&self, directory: &Path, bytes: Option<u64>) -> io::Result<()> {
         let _limits = self.limits.lock().unwrap_or_else(PoisonError::into_inner);
-        self.pool()?.share(id_of(directory)?, bytes)
+        self.pool()?.distribute_limit(id_of(directory)?, bytes)
     }
 
     fn adjust(&self, volumes: &Path) -> io::Result<()> {
         let pool = self.pool()?;
-        let Some(status) = pool.quota_item(STATUS, 0)?.and_then(|item| call::number(&item, 16)) else { return Ok(()) };
+        let Some(status) = pool.quota_item(STATUS_ITEM, 0)?.and_then(|item| call::number(&item, 16)) else {
+            return Ok(());
+        };
         let mut is_limited = false;
         for volume in std::fs::read_dir(volumes)? {
             let _limits = self.limits.lock().unwrap_or_else(PoisonError::into_inner);
-            // It may have been removed meanwhile.
+            // The volume may have been removed concurrently.
             let Ok(top) = id_of(&volume?.path()) else { continue };
             if let Some(size) = pool.size(top)? {
                 is_limited = true;
-                pool.share(top, Some(size))?;
+                pool.distribute_limit(top, Some(size))?;
             }
         }
-        // The kernel stops counting when a very large subvolume is removed, for example. No limit holds from then on.
-        if is_limited && status & (INCONSISTENT | RECOUNTING) == INCONSISTENT {
-            call::recount_space(&pool.directory)?;
+        // The kernel stops accounting after the removal of a very large subvolume, for example. Limits are not enforced
+        // until a rescan.
+        if is_limited && status & (INCONSISTENT | RESCANNING) == INCONSISTENT {
+            call::rescan_quotas(&pool.directory)?;
         }
         Ok(())
     }

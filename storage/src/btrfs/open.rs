@@ -1,4 +1,4 @@
-//! Opens a pool: mounts its file system, after making it if there is none, and checks that it is ours.
+//! Opens a Btrfs pool: creates its file system if there is none, mounts it, and checks its owner.
 
 pub(super) mod grow;
 
@@ -16,17 +16,17 @@ use super::send::BtrfsStreams;
 use super::source::{self, Content, Source};
 use super::subvolumes::Subvolumes;
 use crate::dir::{self, Base, make_directory};
-use crate::memory::Memory;
+use crate::memory::LocationRecord;
 use crate::{Error, StorageHost, Store, filesystem, loop_file};
 
 pub(crate) use grow::grow;
 
 /// Lets guests remove the subvolumes that they have made.
-const OPTIONS: &str = "user_subvol_rm_allowed";
+const DEFAULT_MOUNT_OPTIONS: &str = "user_subvol_rm_allowed";
 /// The first kernel that can mount btrfs with an id map.
-const SINCE: (u32, u32) = (5, 15);
-/// Making a file system discards the whole device first, and an unmount writes all that is left.
-const SLOW: Duration = Duration::from_secs(600);
+const MIN_KERNEL: (u32, u32) = (5, 15);
+/// Command deadline. `mkfs.btrfs` discards the whole device first, and an unmount flushes all dirty data.
+const COMMAND_DEADLINE: Duration = Duration::from_secs(600);
 
 /// Opens the pool; creates it if it does not exist.
 pub(crate) async fn open(
@@ -37,12 +37,12 @@ pub(crate) async fn open(
     let setup = Setup::read(host, name, config)?;
     let was_mounted = setup.is_mounted()?;
     if !was_mounted && !setup.has_data()? {
-        setup.memory.refuse_lost()?;
+        setup.location.check_not_lost()?;
         setup.make().await?;
     }
     setup.mount(was_mounted).await?;
     let store = match dir::open_in(host, name, setup.base()).await {
-        Err(error) => return Err(setup.give_up(was_mounted, error).await),
+        Err(error) => return Err(setup.unmount_after_error(was_mounted, error).await),
         Ok(store) => store,
     };
     if let Err(error) = setup.use_direct_io().await {
@@ -52,7 +52,7 @@ pub(crate) async fn open(
     Ok(Store { native: Some(Arc::new(native)), ..Store::new(Arc::new(store)) })
 }
 
-/// Gives the file system of an open pool its present options. [`Error::Invalid`] if the kernel refuses them.
+/// Applies the configured mount options to an open pool. [`Error::Invalid`] if the kernel refuses them.
 pub(crate) async fn update(
     host: &StorageHost,
     name: &PoolName,
@@ -69,7 +69,7 @@ pub(crate) async fn update(
     }
 }
 
-/// Makes an existing pool this state directory's, if the one that it belongs to has gone.
+/// Transfers an existing pool to this state directory, unless its current owner still uses it.
 pub(crate) async fn take(host: &StorageHost, name: &PoolName, config: &BTreeMap<String, String>) -> Result<(), Error> {
     let setup = Setup::read(host, name, config)?;
     let was_mounted = setup.is_mounted()?;
@@ -78,12 +78,12 @@ pub(crate) async fn take(host: &StorageHost, name: &PoolName, config: &BTreeMap<
     }
     setup.mount(was_mounted).await?;
     match dir::take_from(host, name, setup.base()).await {
-        Err(error) => Err(setup.give_up(was_mounted, error).await),
+        Err(error) => Err(setup.unmount_after_error(was_mounted, error).await),
         Ok(()) => Ok(()),
     }
 }
 
-/// Removes the pool unless it holds volumes. A directory or device of the operator stays, without anything of ours.
+/// Removes the pool unless it holds volumes. A directory or device of the operator is kept, without the pool's files.
 pub(crate) async fn remove(
     host: &StorageHost,
     name: &PoolName,
@@ -94,11 +94,11 @@ pub(crate) async fn remove(
     if was_mounted || setup.has_data()? {
         setup.mount(was_mounted).await?;
         if let Err(error) = dir::remove_from(host, name, setup.base()).await {
-            return Err(setup.give_up(was_mounted, error).await);
+            return Err(setup.unmount_after_error(was_mounted, error).await);
         }
         setup.unmount().await?;
     }
-    setup.memory.forget()?;
+    setup.location.forget()?;
     setup.remove_files().map_err(|error| setup.io("remove files", error))
 }
 
@@ -107,8 +107,8 @@ pub(crate) async fn probe(runner: &dyn CommandRunner) -> Result<String, String> 
     if !fs::exists("/dev/btrfs-control") {
         return Err("the kernel does not support btrfs".to_owned());
     }
-    if !filesystem::kernel().is_ok_and(|found| found >= SINCE) {
-        return Err(format!("btrfs pools require Linux {}.{}", SINCE.0, SINCE.1));
+    if !filesystem::kernel().is_ok_and(|found| found >= MIN_KERNEL) {
+        return Err(format!("btrfs pools require Linux {}.{}", MIN_KERNEL.0, MIN_KERNEL.1));
     }
     let done = runner.run(Invocation::new("btrfs").arg("--version")).await.map_err(|error| error.to_string())?;
     let text = done.text();
@@ -118,11 +118,11 @@ pub(crate) async fn probe(runner: &dyn CommandRunner) -> Result<String, String> 
 
 struct Setup {
     source: Source,
-    /// Where the file system is mounted, unless the operator has done it.
+    /// The mount point, unless the source is a directory that the operator has mounted.
     directory: PathBuf,
-    /// As configured.
+    /// The configured mount options.
     options: Option<String>,
-    memory: Memory,
+    location: LocationRecord,
     runner: Arc<dyn CommandRunner>,
     /// `pool NAME`, for errors.
     place: String,
@@ -132,7 +132,7 @@ impl Setup {
     fn read(host: &StorageHost, name: &PoolName, config: &BTreeMap<String, String>) -> Result<Self, Error> {
         let source = source::read(host, name, config)?;
         Ok(Setup {
-            memory: Memory::new(host, name, source.path()),
+            location: LocationRecord::new(host, name, source.path()),
             source,
             directory: host.pool_dir(name),
             options: keys::pool::BTRFS_MOUNT_OPTIONS.text(config).map(str::to_owned),
@@ -146,7 +146,7 @@ impl Setup {
     }
 
     async fn run(&self, step: &str, command: Invocation) -> Result<(), Error> {
-        let done = self.runner.run(command.deadline(SLOW)).await;
+        let done = self.runner.run(command.deadline(COMMAND_DEADLINE)).await;
         done.map(|_| ()).map_err(|error| Error::exec(&self.place, step, error))
     }
 
@@ -188,24 +188,24 @@ impl Setup {
         }
     }
 
-    /// Makes the file system. A file gets its name only once it holds one.
+    /// Creates the file system. A loop file is renamed to its final path only once the file system is complete.
     async fn make(&self) -> Result<(), Error> {
         let mkfs = |disk: &Path| Invocation::new("mkfs.btrfs").arg("-q").arg(disk.display().to_string());
         let (path, size, own) = match &self.source {
             Source::Device(device) if !fs::exists(device) => {
                 return Err(Error::not_found(device.display().to_string()));
             }
-            // It is refused if there is anything on it.
+            // `mkfs.btrfs` refuses a device that has an existing signature.
             Source::Device(device) => return self.run("make file system", mkfs(device)).await,
             Source::Directory(_) => return Ok(()),
             Source::File { path, size, own } => (path, *size, *own),
         };
-        let new = unfinished(path);
+        let new = temporary_path(path);
         let parent = path.parent().unwrap_or(path);
         let made = if own { make_directory(parent, 0o700) } else { Ok(()) };
         made.and_then(|()| loop_file::make(&new, size)).map_err(|error| self.io("make file", error))?;
         if let Err(error) = self.run("make file system", mkfs(&new)).await {
-            // The next attempt empties it.
+            // If the removal fails, the next attempt truncates the file.
             let _ = fs::remove_file(&new);
             return Err(error);
         }
@@ -221,7 +221,7 @@ impl Setup {
         self.run("change mount options", remount.arg(self.directory.display().to_string())).await
     }
 
-    /// Mounts the file system, or gives a mounted one its options.
+    /// Mounts the file system, or applies the mount options if it is already mounted.
     async fn mount(&self, is_mounted: bool) -> Result<(), Error> {
         let Some(disk) = self.disk() else { return Ok(()) };
         let directory = self.directory.display().to_string();
@@ -232,7 +232,7 @@ impl Setup {
             return Ok(());
         }
         make_directory(&self.directory, 0o711).map_err(|error| self.io("make directory", error))?;
-        let options = self.options.as_deref().unwrap_or(OPTIONS);
+        let options = self.options.as_deref().unwrap_or(DEFAULT_MOUNT_OPTIONS);
         let options = match self.source {
             Source::File { .. } => format!("loop,{options}"),
             Source::Device(_) | Source::Directory(_) => options.to_owned(),
@@ -241,7 +241,8 @@ impl Setup {
         self.run("mount", mount.arg(disk.display().to_string()).arg(directory)).await
     }
 
-    /// Otherwise the host caches the pool's data twice, and writes reach the disk only at the next sync.
+    /// Enables direct I/O on the loop device where that is safe. Otherwise the host caches the pool's data twice, and
+    /// writes reach the disk only at the next sync.
     async fn use_direct_io(&self) -> Result<(), Error> {
         match &self.source {
             Source::File { path, .. } if filesystem::suits_direct_io(path).unwrap_or(false) => {
@@ -269,8 +270,8 @@ impl Setup {
         }
     }
 
-    /// Unmounts what was mounted only for a call that has failed. Returns its error.
-    async fn give_up(&self, was_mounted: bool, error: Error) -> Error {
+    /// Unmounts the file system if the failed call has mounted it, and passes `error` through.
+    async fn unmount_after_error(&self, was_mounted: bool, error: Error) -> Error {
         if !was_mounted && let Err(error) = self.unmount().await {
             tracing::warn!(%error, "an unused file system remains mounted");
         }
@@ -284,14 +285,14 @@ impl Setup {
             Source::Device(_) | Source::File { own: false, .. } => ignore_missing(fs::remove_dir(&self.directory)),
             Source::File { path, own: true, .. } => {
                 ignore_missing(fs::remove_dir(&self.directory))?;
-                ignore_missing(fs::remove_file(unfinished(path)))?;
+                ignore_missing(fs::remove_file(temporary_path(path)))?;
                 ignore_missing(fs::remove_file(path))
             }
         }
     }
 }
 
-/// The name of a file until it holds a file system. No file of the operator has it.
-fn unfinished(path: &Path) -> PathBuf {
+/// Returns the temporary path of a loop file that is being formatted. The suffix avoids the operator's own files.
+fn temporary_path(path: &Path) -> PathBuf {
     PathBuf::from(format!("{}.basalt-new", path.display()))
 }

@@ -1,4 +1,4 @@
-//! Volumes that receive states in the format of btrfs, beside those that are built in other ways.
+//! Builds volumes from Btrfs send streams. One build can mix such states with states that are filled in other ways.
 //!
 //! ```text
 //! tmp/<n>/volume/      the present state, as in every volume under construction
@@ -36,7 +36,7 @@ pub(super) struct BtrfsBuild {
     pub(super) trees: Subvolumes,
     /// `pool NAME`, for errors.
     pub(super) place: String,
-    /// Names of the present state. None after it was changed in another way.
+    /// The UUIDs by which streams may refer to the current state. Empty after it was changed in another way.
     pub(super) names: Vec<Uuid>,
 }
 
@@ -69,21 +69,21 @@ impl NativeBuild for BtrfsBuild {
         progress: &Progress,
     ) -> Result<(), Error> {
         let (chunks, feed) = feed::feed();
-        // The reading arm never ends: its errors are returned by the working one.
+        // `pump` never returns: it forwards read errors to `fill`.
         let received = tokio::select! {
             done = self.fill(Stream::new(feed)) => done,
             never = feed::pump(input, &chunks, |bytes| progress.add(bytes)) => match never {},
         };
         let name = received?;
         self.build.snapshot(point, guid).await?;
-        // Streams of other servers have their own names for states.
+        // Streams of other servers identify states by their own UUIDs.
         self.names = vec![guid.0, name];
         Ok(())
     }
 }
 
 impl BtrfsBuild {
-    /// Makes the next state from a stream. Returns the name that it has there.
+    /// Builds the next state from a stream. Returns the state's UUID in the stream.
     async fn fill(&mut self, mut stream: Stream<Feed>) -> Result<Uuid, Error> {
         let (head, mut stream) = spawn_blocking("read stream", move || (stream.begin(), stream)).await?;
         let head = head.map_err(|error| refused(&self.place, error))?;
@@ -104,9 +104,9 @@ impl BtrfsBuild {
     }
 }
 
-/// Classifies an error: if only a wrong stream can cause it, the stream is at fault.
+/// Classifies an error: errors that only a malformed stream can cause become [`Error::Invalid`].
 fn refused(place: &str, error: io::Error) -> Error {
-    const WRONG: [Errno; 13] = [
+    const STREAM_ERRORS: [Errno; 13] = [
         Errno::EXIST,
         Errno::FBIG,
         Errno::INVAL,
@@ -122,7 +122,7 @@ fn refused(place: &str, error: io::Error) -> Error {
         Errno::XDEV,
     ];
     match Errno::from_io_error(&error) {
-        Some(errno) if !WRONG.contains(&errno) => Error::io(place, "receive volume", error),
+        Some(errno) if !STREAM_ERRORS.contains(&errno) => Error::io(place, "receive volume", error),
         Some(_) | None => Error::invalid("volume refused", error.to_string()),
     }
 }
@@ -130,7 +130,7 @@ fn refused(place: &str, error: io::Error) -> Error {
 /// Makes a state from a stream. Everything here blocks.
 struct Receiver<'a> {
     trees: &'a Subvolumes,
-    /// The volume, and the directory that holds it with what is needed only now.
+    /// The volume's directory, and its parent, which holds the temporary subvolumes.
     volume: &'a Path,
     staging: &'a Path,
 }
@@ -144,7 +144,7 @@ impl<'a> Receiver<'a> {
 
     fn run(&self, head: Head, stream: &mut Stream<Feed>) -> io::Result<()> {
         let mut known = match head.parent {
-            Some(_) => self.take_out()?,
+            Some(_) => self.move_nested_aside()?,
             None => Tree::open(self.volume)?.clear().map(|()| HashMap::new())?,
         };
         self.apply(self.volume, true, head, stream)?;
@@ -170,7 +170,7 @@ impl<'a> Receiver<'a> {
             holder.set_modified(holder.attributes().modified)?;
             read_only.extend(frame.read_only.then_some(place));
         }
-        // The last: others had to be moved into them.
+        // Set the read-only flags last, after nested subvolumes have been moved into their parents.
         for place in read_only {
             call::set_read_only(Tree::open(self.staging)?.subtree(place)?.reopen()?, true)?;
         }
@@ -181,7 +181,7 @@ impl<'a> Receiver<'a> {
         self.staging.join("inner").join(number.to_string())
     }
 
-    /// Makes the changes of one stream in a subvolume without others in it.
+    /// Applies one stream to a subvolume that has no nested subvolumes.
     fn apply(&self, directory: &Path, is_volume: bool, head: Head, stream: &mut Stream<Feed>) -> io::Result<()> {
         let before = self.staging.join("before");
         if head.parent.is_some() {
@@ -192,9 +192,9 @@ impl<'a> Receiver<'a> {
         self.trees.remove(&before)
     }
 
-    /// Moves the subvolumes in the volume out of it: streams neither mention nor expect them. Returns where each of them
-    /// is now, by its path.
-    fn take_out(&self) -> io::Result<HashMap<PathBuf, PathBuf>> {
+    /// Moves the nested subvolumes out of the volume, because streams neither mention nor expect them. Returns their
+    /// new locations by their paths in the volume.
+    fn move_nested_aside(&self) -> io::Result<HashMap<PathBuf, PathBuf>> {
         let pool = self.trees.pool()?;
         let found = pool.below(call::subvolume(File::open(self.volume)?)?.id)?;
         let paths = found.iter().map(|nested| path_in(self.volume, &pool.holder(nested)?, nested));

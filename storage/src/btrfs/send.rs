@@ -1,8 +1,8 @@
-//! Streams in the format of btrfs.
+//! Sends snapshots as Btrfs send streams.
 //!
-//! A stream names the state that it brings, and the one that it changes. The kernel takes both names from the subvolumes,
-//! where each copy would have others. So a state is sent from a copy of its own that has the [`Guid`] as its name: then any
-//! copy of the earlier state will do at the other end, wherever it came from.
+//! A stream identifies its state and its parent state by UUID. The kernel takes both from the subvolumes, and they
+//! differ between copies. So each state is sent from a temporary snapshot whose received UUID is set to the state's
+//! [`Guid`]. Any copy of the parent state then works on the receiver, wherever it came from.
 
 use std::ffi::OsStr;
 use std::fs::File;
@@ -28,7 +28,7 @@ use crate::{
 };
 
 /// Longest time for one stream.
-const LONGEST: Duration = Duration::from_secs(7 * 24 * 3600);
+const SEND_DEADLINE: Duration = Duration::from_secs(7 * 24 * 3600);
 const BUFFER: usize = 256 << 10;
 
 /// The streams of one pool.
@@ -41,11 +41,11 @@ pub(super) struct BtrfsStreams {
     place: String,
     /// Whether the receiver reads version 2, in which a hole takes one command.
     wants_v2: bool,
-    /// Whether the kernel and `btrfs` write it.
+    /// Whether this host's kernel and `btrfs` can write version 2.
     has_v2: Arc<OnceCell<bool>>,
 }
 
-/// A subvolume to send: that of the volume, or one that a guest has made in it.
+/// A subvolume to send: the volume itself, or a nested subvolume that a guest has created.
 #[derive(Debug)]
 struct Part {
     frame: Frame,
@@ -71,7 +71,7 @@ impl BtrfsStreams {
         found.map(|(_, guid)| guid).ok_or_else(|| Error::not_found(format!("snapshot {snapshot} of volume {id}")))
     }
 
-    /// Prepares a snapshot for sending: copies of its subvolumes in `directory`, that of the volume first.
+    /// Prepares a snapshot for sending by copying its subvolumes into `directory`. The volume itself is the first part.
     async fn prepare(&self, id: VolumeId, snapshot: SnapshotId, directory: PathBuf) -> Result<Vec<Part>, Error> {
         let guid = self.guid(id, snapshot).await?;
         let view = self.store.view(id, Point::Snapshot(snapshot)).await?;
@@ -84,7 +84,7 @@ impl BtrfsStreams {
         parts.map_err(|error| Error::io(&self.place, "prepare stream", error))
     }
 
-    /// Sends the parts, each as the changes to its earlier state if there is one.
+    /// Sends the parts, each incrementally if `earlier` has a part with the same path.
     async fn send_parts(
         &self,
         parts: &[Part],
@@ -99,7 +99,7 @@ impl BtrfsStreams {
                 out.write_all(&frame).await.map_err(failed)?;
                 progress.add(frame.len() as u64);
             }
-            let mut command = Invocation::new("btrfs").args(["send", "-q"]).deadline(LONGEST);
+            let mut command = Invocation::new("btrfs").args(["send", "-q"]).deadline(SEND_DEADLINE);
             if self.sends_v2().await {
                 command = command.args(["--proto", "2"]);
             }
@@ -109,7 +109,8 @@ impl BtrfsStreams {
             let sending = self.runner.stream(command.arg(part.copy.display().to_string())).await;
             let mut sending = sending.map_err(|error| Error::exec(&self.place, "send", error))?;
             if let Some(mut stream) = sending.stdout.take() {
-                // By default it holds half a command, and both ends would take turns. It works at any size.
+                // Enlarge the pipe, which by default holds only half a command, so that both ends can run in parallel.
+                // A failure only costs speed.
                 let _ = fcntl(&stream, FcntlArg::F_SETPIPE_SZ(1 << 20));
                 let mut buffer = Vec::with_capacity(BUFFER);
                 while stream.read_buf(&mut buffer).await.map_err(failed)? > 0 {
@@ -137,7 +138,8 @@ impl Native for BtrfsStreams {
     async fn send(
         &self,
         id: VolumeId,
-        (base, point): (Option<SnapshotId>, SnapshotId),
+        base: Option<SnapshotId>,
+        point: SnapshotId,
         out: &mut (dyn AsyncWrite + Send + Unpin),
         progress: &Progress,
     ) -> Result<(), Error> {
@@ -167,7 +169,7 @@ impl Native for BtrfsStreams {
     }
 }
 
-/// Copies the subvolumes of a state to a new directory, and names them for streams.
+/// Snapshots the subvolumes of a state into a new directory, and sets their received UUID to `guid`.
 fn parts(trees: &Subvolumes, view: &TreeView, guid: Guid, directory: &Path) -> io::Result<Vec<Part>> {
     std::fs::create_dir(directory)?;
     let pool = trees.pool()?;
@@ -184,7 +186,7 @@ fn parts(trees: &Subvolumes, view: &TreeView, guid: Guid, directory: &Path) -> i
         }
         let subvolume = File::open(&copy)?;
         call::set_received(&subvolume, guid.0)?;
-        // Others cannot be sent.
+        // Only read-only subvolumes can be sent.
         call::set_read_only(&subvolume, true)?;
         parts.push(Part { frame, copy });
         Ok(())
@@ -199,7 +201,7 @@ fn parts(trees: &Subvolumes, view: &TreeView, guid: Guid, directory: &Path) -> i
     Ok(parts)
 }
 
-/// Removes the files that belong to one place only. The other end has removed its own from the state that is changed.
+/// Removes the stamp files, which are specific to one pool. The receiver's copy of the parent state has none either.
 fn remove_stamps(volume: &Path) -> io::Result<()> {
     for stamp in transfer::STAMPS {
         ignore_missing(std::fs::remove_file(volume.join(stamp)))?;

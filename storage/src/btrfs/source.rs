@@ -12,7 +12,7 @@ use basalt_runtime::{block_in_place, fs};
 use crate::{Error, StorageHost, filesystem, loop_file};
 
 /// btrfs needs about 110 MiB.
-const LEAST: u64 = 128 << 20;
+const MIN_SIZE: u64 = 128 << 20;
 
 /// Storage of a pool.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -33,19 +33,20 @@ impl Source {
     }
 }
 
-/// Reads the configuration, and looks at what is there.
+/// Determines the pool's source from its configuration and from the type of the configured path.
 pub(super) fn read(host: &StorageHost, pool: &PoolName, config: &BTreeMap<String, String>) -> Result<Source, Error> {
     let bad = |why: String| Error::invalid(format!("pool {pool}"), why);
     let size = loop_file::configured_size(pool, config)?;
-    if size.is_some_and(|size| size < LEAST) {
-        return Err(bad(format!("size must be at least {} MiB for btrfs", LEAST >> 20)));
+    if size.is_some_and(|size| size < MIN_SIZE) {
+        return Err(bad(format!("size must be at least {} MiB for btrfs", MIN_SIZE >> 20)));
     }
     let Some(source) = keys::pool::SOURCE.text(config) else {
         return Ok(Source::File { path: host.state_dir.join("disks").join(format!("{pool}.btrfs")), size, own: true });
     };
     let path = PathBuf::from(source);
     let is_plain = path.is_absolute() && path.components().all(|part| part != Component::ParentDir);
-    let Some(parent) = path.parent().filter(|_| is_plain) else {
+    let parent = if is_plain { path.parent() } else { None };
+    let Some(parent) = parent else {
         return Err(bad(format!("source {source:?} is not an absolute path to a directory, a device or a file")));
     };
     let is_btrfs = |directory: &Path| filesystem::is_btrfs(directory).unwrap_or(false);
@@ -59,7 +60,7 @@ pub(super) fn read(host: &StorageHost, pool: &PoolName, config: &BTreeMap<String
         Ok(_) => Err(bad(format!("source {source} is neither a directory nor a device nor a file"))),
         Err(error) if error.kind() != io::ErrorKind::NotFound => Err(Error::io(source, "look for source", error)),
         Err(_) if path.starts_with("/dev") => Ok(Source::Device(path)),
-        // A file there would only make everything slower.
+        // Use a directory: a loop file on Btrfs would only be slower.
         Err(_) if size.is_none() && is_btrfs(parent) => Ok(Source::Directory(path)),
         Err(_) => Ok(Source::File { path, size, own: false }),
     }
@@ -75,7 +76,7 @@ pub(crate) fn in_files(state_dir: &Path) -> io::Result<Vec<PoolName>> {
 /// What a file or device holds.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Content {
-    /// It does not exist, or is an empty file.
+    /// The path does not exist, or is an empty file.
     Nothing,
     Btrfs,
     /// Anything else, even if that is only zeros.
@@ -83,7 +84,7 @@ pub(super) enum Content {
 }
 
 impl Content {
-    /// Looks for the mark of btrfs. It is written last when a file system is made.
+    /// Checks for the magic number of Btrfs, which `mkfs.btrfs` writes last.
     pub(super) fn of(path: &Path) -> io::Result<Self> {
         block_in_place(|| {
             const MARK: &[u8; 8] = b"_BHRfS_M";

@@ -5,11 +5,11 @@
 //!                                                 each attribute:   kind u16 | length u16 | value
 //! ```
 //!
-//! The first command says which state the stream brings, and which one it changes, if it does not hold all. The last one
-//! is an end mark, so that a stream that was cut off is never taken for a whole one.
+//! The first command identifies the stream's state and, in an incremental stream, its parent state. The last command is
+//! an end mark, so that a truncated stream is always detected.
 //!
-//! A volume with subvolumes in it is several such streams, one after the other, each but the first after a [`Frame`]. So a
-//! volume without them is a plain stream, as `btrfs send` writes and `btrfs receive` reads it.
+//! A volume with subvolumes in it is several such streams, one after the other, each but the first after a [`Frame`].
+//! So a volume without them is a plain stream, as `btrfs send` writes and `btrfs receive` reads it.
 
 mod kind;
 #[cfg(test)]
@@ -26,27 +26,27 @@ pub use kind::{Attribute, Kind};
 
 const MAGIC: &[u8; 13] = b"btrfs-stream\0";
 const FRAME: &[u8; 13] = b"basalt-inner\0";
-/// The kernel writes this version only on request. It has a command for holes, and data without a length, up to the end of
-/// its command.
-const NEWEST: u32 = 2;
-/// Most bytes of a command, with the largest size of pages.
-const LONGEST: usize = 256 << 10;
+/// The newest supported version, which the kernel writes only on request. It adds a command for holes, and its data
+/// attribute has no length field and extends to the end of the command.
+const MAX_VERSION: u32 = 2;
+/// Maximum length of a command, assuming the largest page size.
+const MAX_COMMAND_BYTES: usize = 256 << 10;
 /// Length of a command without attributes, such as the end mark.
 pub const HEAD: usize = 10;
 
-/// The states that a stream is about.
+/// The states that the first command of a stream identifies.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Head {
-    /// The state that it brings.
+    /// The state that results from the stream.
     pub state: Uuid,
-    /// The state that it changes; none if it holds everything.
+    /// The parent state of an incremental stream; `None` for a full stream.
     pub parent: Option<Uuid>,
 }
 
-/// Introduces the stream of a subvolume in the volume.
+/// Precedes the stream of a nested subvolume.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Frame {
-    /// Its path in the volume.
+    /// The subvolume's path in the volume.
     pub(super) path: PathBuf,
     pub(super) read_only: bool,
 }
@@ -59,7 +59,7 @@ impl Frame {
     }
 }
 
-/// A stream that is being read. Nothing beyond the present command is taken from the input.
+/// A stream reader. It never reads beyond the current command.
 #[derive(Debug)]
 pub struct Stream<R> {
     input: R,
@@ -90,8 +90,8 @@ impl<R: Read> Stream<R> {
         let mut version = [0; 4];
         self.fill(&mut version)?;
         match u32::from_le_bytes(version) {
-            known @ 1..=NEWEST => self.version = known,
-            other => return Err(bad(&format!("has version {other}, and the newest supported one is {NEWEST}"))),
+            known @ 1..=MAX_VERSION => self.version = known,
+            other => return Err(bad(&format!("has version {other}, and the newest supported one is {MAX_VERSION}"))),
         }
         let first = self.next_command()?;
         let state = first.uuid(Attribute::Uuid)?;
@@ -102,7 +102,7 @@ impl<R: Read> Stream<R> {
         }
     }
 
-    /// After the end mark: the subvolume that follows, with the beginning of its stream.
+    /// Call after an end mark. Reads the frame and the first command of the next nested subvolume, if there is one.
     pub(super) fn begin_inner(&mut self) -> io::Result<Option<(Frame, Head)>> {
         let mut magic = [0; FRAME.len()];
         let mut head = [0; 3];
@@ -126,7 +126,7 @@ impl<R: Read> Stream<R> {
         self.fill(&mut head)?;
         let [a, b, c, d, kind @ .., e, f, g, h] = head;
         let length = usize::try_from(u32::from_le_bytes([a, b, c, d])).unwrap_or(usize::MAX);
-        if length > LONGEST {
+        if length > MAX_COMMAND_BYTES {
             return Err(bad("has a command that is too long"));
         }
         let mut attributes = std::mem::take(&mut self.attributes);
@@ -181,7 +181,7 @@ impl<'a> Command<'a> {
         Ok(u64::from_le_bytes(value))
     }
 
-    /// An id or a mode.
+    /// Reads a number that must fit into 32 bits, such as an ID or a mode.
     pub fn small(&self, wanted: Attribute) -> io::Result<u32> {
         u32::try_from(self.number(wanted)?).map_err(|_| bad("has a number that is too large"))
     }
@@ -200,7 +200,7 @@ impl<'a> Command<'a> {
     }
 }
 
-/// A command as it is in a stream. No value may be longer than 64 KiB.
+/// Encodes a command. No value may be longer than 64 KiB.
 pub fn encode(kind: Kind, attributes: &[(Attribute, &[u8])]) -> Vec<u8> {
     let mut body = Vec::new();
     for (attribute, value) in attributes {
@@ -219,7 +219,7 @@ fn checksum(sum: u32, bytes: &[u8]) -> u32 {
     !crc32c::crc32c_append(!sum, bytes)
 }
 
-/// An error of the stream, and not of the system.
+/// Returns the error for a malformed stream, as opposed to a system error.
 pub fn bad(why: &str) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidData, format!("the stream {why}"))
 }

@@ -1,7 +1,7 @@
-//! Trees as subvolumes, which are copied at once and share their data.
+//! Trees as subvolumes, which are copied atomically and share their data.
 //!
-//! A guest can make subvolumes of its own in its volume. A copy of a subvolume leaves them out, with empty directories in their
-//! places, so they are copied after it, one by one, and get back the flag that forbids changes.
+//! A guest can create nested subvolumes in its volume. A Btrfs snapshot replaces them with empty directories, so they
+//! are snapshotted separately afterwards, and their read-only flags are restored.
 
 use std::collections::HashMap;
 use std::ffi::{OsStr, OsString};
@@ -19,15 +19,15 @@ use rustix::io::Errno;
 
 use super::call::{self, Limit, TOP};
 use crate::confined::{Node, Tree};
-use crate::dir::{Abilities, Trees};
+use crate::dir::{Capabilities, Trees};
 use crate::properties::MAX_SUBVOLUMES;
 use crate::{Space, filesystem};
 
-/// The tree that lists all subvolumes, and the kind of its items that name a subvolume in another one.
-const SUBVOLUMES: u64 = 1;
-const NAMED_IN: u32 = 156;
-/// Most levels of our own directories above a subvolume.
-const LEVELS: usize = 4;
+/// The id of the root tree, and the key type of its references to nested subvolumes (`ROOT_REF`).
+const ROOT_TREE: u64 = 1;
+const ROOT_REF: u32 = 156;
+/// Maximum depth of the pool's own directories above a subvolume.
+const MAX_DIRECTORY_LEVELS: usize = 4;
 
 /// The subvolumes of one pool. No file stays open, so that the pool can be unmounted.
 #[derive(Debug, Clone)]
@@ -38,14 +38,14 @@ pub(super) struct Subvolumes {
 }
 
 impl Subvolumes {
-    /// Those of the pool in this directory.
+    /// `base` is the pool's directory.
     pub(super) fn new(base: &Path) -> Self {
         Subvolumes { base: base.to_owned(), limits: Arc::default() }
     }
 
-    pub(super) fn find(base: &Path) -> io::Result<Abilities> {
+    pub(super) fn find(base: &Path) -> io::Result<Capabilities> {
         let found = Arc::new(Self::new(base));
-        Ok(Abilities { trees: found.clone(), limits: Some(found) })
+        Ok(Capabilities { trees: found.clone(), limits: Some(found) })
     }
 
     pub(super) fn pool(&self) -> io::Result<Pool> {
@@ -61,31 +61,34 @@ impl Subvolumes {
 /// The file system of a pool.
 #[derive(Debug)]
 pub(super) struct Pool {
-    /// Any directory of it.
+    /// Any directory on the file system.
     pub(super) directory: File,
 }
 
-/// A subvolume in another one.
+/// A nested subvolume.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Nested {
     pub(super) id: u64,
-    /// The subvolume, and the directory in it, that holds this one under this name.
+    /// The id of the parent subvolume, the inode number of the containing directory, and the entry's name.
     pub(super) parent: u64,
     pub(super) directory: u64,
     pub(super) name: OsString,
 }
 
 impl Pool {
-    /// All subvolumes below one, each after the one that holds it.
+    /// Returns all subvolumes nested in `top` at any depth, parents first.
     pub(super) fn below(&self, top: u64) -> io::Result<Vec<Nested>> {
         let mut found = Vec::new();
         let mut next = 0;
         let mut parent = top;
         loop {
-            let items = call::items(&self.directory, SUBVOLUMES, parent, NAMED_IN, 0..=u64::MAX)?;
+            let items = call::items(&self.directory, ROOT_TREE, parent, ROOT_REF, 0..=u64::MAX)?;
             found.extend(items.iter().filter_map(|item| read_reference(parent, item)));
             match found.get(next).map(|nested| nested.id) {
-                Some(id) => (parent, next) = (id, next + 1),
+                Some(id) => {
+                    parent = id;
+                    next += 1;
+                }
                 None => return Ok(found),
             }
         }
@@ -101,8 +104,8 @@ impl Pool {
         call::open(&self.directory, nested.parent, nested.directory)
     }
 
-    /// Makes a copy in the place that this subvolume has in the copy of its parent. Returns the id of the new one, and
-    /// whether the old one is read-only; nothing if the guest has removed or moved that meanwhile.
+    /// Snapshots a nested subvolume to the same path in `parent`, the copy of its parent. Returns the snapshot's id and
+    /// whether the original is read-only, or `None` if the guest has removed or moved the original concurrently.
     fn copy_nested(&self, nested: &Nested, parent: u64) -> io::Result<Option<(u64, bool)>> {
         let opened =
             self.top(nested.id).and_then(|source| Ok((source, self.holder(&Nested { parent, ..nested.clone() })?)));
@@ -125,18 +128,18 @@ impl Pool {
         Ok(Some((call::subvolume(copy)?.id, call::subvolume(source)?.read_only)))
     }
 
-    /// Allows changes in a subvolume.
+    /// Clears the read-only flag of a subvolume.
     pub(super) fn unlock(&self, id: u64) -> io::Result<()> {
         let subvolume = self.top(id)?;
         if call::subvolume(&subvolume)?.read_only { call::set_read_only(subvolume, false) } else { Ok(()) }
     }
 
-    /// Removes a subvolume with all that are in it.
+    /// Removes a subvolume and all nested subvolumes.
     fn remove(&self, path: &Path) -> io::Result<()> {
         let top = call::subvolume(File::open(path)?)?.id;
         let below = self.below(top)?;
         for nested in below.iter().rev() {
-            // From a full one, no other can be removed.
+            // A subvolume cannot be removed from a parent that has reached its limit.
             self.set_limit(nested.parent, Limit::default())?;
             self.unlock(nested.parent)?;
             let holder = File::from(self.holder(nested)?);
@@ -156,12 +159,12 @@ impl Pool {
     }
 
     fn destroy(&self, holder: impl AsFd, name: &OsStr, id: u64) -> io::Result<()> {
-        // Fails if nothing is counted, and where the kernel does it by itself.
-        let _ = call::forget_space(&self.directory, id);
+        // Fails harmlessly if accounting is off, or if the kernel removes quota groups by itself.
+        let _ = call::remove_quota_group(&self.directory, id);
         call::destroy(holder, name)
     }
 
-    /// Removes the subvolumes in a directory of ours, or this subvolume.
+    /// Removes the subvolume at `path`, or the subvolumes up to `levels` deep below a plain directory.
     fn remove_below(&self, path: &Path, levels: usize) -> io::Result<()> {
         let found = match std::fs::symlink_metadata(path) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
@@ -201,12 +204,12 @@ impl Trees for Subvolumes {
         }
         call::snapshot(&source, parent, name)?;
         let copy = call::subvolume(File::open(to)?)?.id;
-        // It has the original's limit and may be full, which would leave no space for what is added now.
+        // The copy inherits the original's limit and may be full, which would leave no space for the following changes.
         pool.set_limit(copy, Limit::default())?;
         let mut copies = HashMap::from([(top, copy)]);
         let mut read_only = Vec::new();
         for nested in below {
-            // One that has gone has taken those in it along.
+            // The parent was removed concurrently, together with its nested subvolumes.
             let Some(parent) = copies.get(&nested.parent) else { continue };
             if let Some((copy, was_read_only)) = pool.copy_nested(&nested, *parent)? {
                 pool.set_limit(copy, Limit::default())?;
@@ -214,7 +217,7 @@ impl Trees for Subvolumes {
                 read_only.extend(was_read_only.then_some(copy));
             }
         }
-        // The last: others had to be made in them.
+        // Set the read-only flags last, after nested subvolumes have been created in their parents.
         for copy in read_only {
             call::set_read_only(pool.top(copy)?, true)?;
         }
@@ -229,7 +232,7 @@ impl Trees for Subvolumes {
     }
 
     fn sync_copies(&self, _: &Path) -> io::Result<()> {
-        // They are on disk as soon as they exist.
+        // Btrfs snapshots are durable as soon as they exist.
         Ok(())
     }
 
@@ -237,7 +240,7 @@ impl Trees for Subvolumes {
         if !path.try_exists()? {
             return Ok(());
         }
-        self.pool()?.remove_below(path, LEVELS)?;
+        self.pool()?.remove_below(path, MAX_DIRECTORY_LEVELS)?;
         match (path.parent(), path.file_name()) {
             (Some(parent), Some(name)) => Tree::open(parent)?.forced().remove_all(name),
             (None, _) | (_, None) => Err(io::ErrorKind::InvalidInput.into()),
@@ -250,13 +253,13 @@ impl Trees for Subvolumes {
     }
 
     fn space(&self, base: &Path) -> io::Result<Space> {
-        // Without its file system, the directory is on another one.
+        // Fail if the pool is not mounted, instead of measuring the host's file system.
         self.pool()?;
         filesystem::space(base)
     }
 }
 
-/// Reads an item that names a subvolume: the directory that holds it, a number, and its name after the length.
+/// Parses a `struct btrfs_root_ref`: the containing directory, a sequence number, the name's length, and the name.
 fn read_reference(parent: u64, item: &call::Item) -> Option<Nested> {
     let directory = call::number(&item.content, 0)?;
     let content = &item.content;
@@ -265,7 +268,7 @@ fn read_reference(parent: u64, item: &call::Item) -> Option<Nested> {
     Some(Nested { id: item.offset, parent, directory, name: OsString::from_vec(name) })
 }
 
-/// The directory that holds a path of ours, and the name in it.
+/// Splits a trusted path into its opened parent directory and its file name.
 fn parts(path: &Path) -> io::Result<(File, &OsStr)> {
     match (path.parent(), path.file_name()) {
         (Some(parent), Some(name)) => Ok((File::open(parent)?, name)),

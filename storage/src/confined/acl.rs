@@ -28,8 +28,9 @@ pub fn remap(value: &[u8], id: impl Fn(u32) -> u32) -> Option<Vec<u8>> {
     (out != value).then_some(out)
 }
 
-/// The bits that a mode may keep if this attribute cannot be stored, so that nobody gains access. With an access ACL, the
-/// group bits of a mode are its mask, and a named entry may deny what the group or others are allowed.
+/// Returns the mask of the mode bits that are safe to keep if this attribute cannot be stored, so that nobody gains
+/// access. With an access ACL, the group bits of the mode are the ACL's mask, and a named entry may deny what the group
+/// or others are allowed.
 pub fn mode_limit(name: &[u8], value: &[u8]) -> u32 {
     if name != NAMES[0].as_bytes() {
         return 0o7777;
@@ -66,13 +67,13 @@ pub fn pax_record(name: &[u8], value: &[u8]) -> Option<(Vec<u8>, Vec<u8>)> {
 /// The attribute for the ACL in a pax record. `None` for any other record, and for an ACL that cannot be parsed.
 pub fn from_pax_record(key: &[u8], value: &[u8]) -> Option<(Vec<u8>, Vec<u8>)> {
     let name = [b"system.posix_acl_", key.strip_prefix(b"SCHILY.acl.")?].concat();
-    // LXD and Incus store the attribute itself there, and tar programs a text.
+    // LXD and Incus store the binary attribute in the record, and tar programs store the text form.
     let acl = if value.starts_with(&VERSION) { value.to_vec() } else { parse(std::str::from_utf8(value).ok()?)? };
     NAMES.iter().any(|known| known.as_bytes() == name).then_some((name, acl))
 }
 
-/// Parses entries of the form `tag:qualifier:rights[:id]`. A name without an ID means nothing outside the system that wrote
-/// it, so its entry is left out.
+/// Parses entries of the form `tag:qualifier:rights[:id]`. A name without an ID means nothing outside the system that
+/// wrote it, so its entry is left out.
 fn parse(text: &str) -> Option<Vec<u8>> {
     let mut entries = Vec::new();
     let lines = text.lines().filter_map(|line| line.split('#').next());

@@ -40,14 +40,15 @@ pub struct Listing {
 }
 
 impl Chroot {
-    /// Opens a directory of ours that no guest runs in. Mounts in it are not entered.
+    /// Opens a trusted directory in which no guest runs. Mounts in it are not entered.
     pub fn open(root: &Path) -> io::Result<Self> {
         let flags = OFlags::PATH | OFlags::DIRECTORY | OFlags::CLOEXEC;
         let root = fs::open(root, flags, Mode::empty())?;
         Ok(Chroot { root, flags: ResolveFlags::IN_ROOT | ResolveFlags::NO_MAGICLINKS | ResolveFlags::NO_XDEV })
     }
 
-    /// The root of a running process, with everything that is mounted in it. `process` is its open directory in `/proc`.
+    /// The root of a running process, with everything that is mounted in it. `process` is its open directory in
+    /// `/proc`.
     pub fn of_process(process: impl AsFd) -> io::Result<Self> {
         let flags = OFlags::PATH | OFlags::DIRECTORY | OFlags::CLOEXEC;
         let root = fs::openat(process, "root", flags, Mode::empty())?;

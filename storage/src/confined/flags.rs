@@ -11,7 +11,7 @@ use super::{Node, NodeKind};
 
 /// The flags that forbid changes. Only a privileged guest can set them.
 pub const PROTECTION: Flags = Flags::IMMUTABLE.union(Flags::APPEND);
-/// The flags that copies keep. All others say how one file system stores the data.
+/// The flags that copies preserve. All other flags describe how a particular file system stores the data.
 pub const PRESERVED: Flags =
     PROTECTION.union(Flags::NODUMP).union(Flags::NOATIME).union(Flags::SYNC).union(Flags::DIRSYNC);
 
@@ -50,7 +50,7 @@ pub fn write(file: impl AsFd, wanted: Flags) -> io::Result<bool> {
 }
 
 impl Node {
-    /// Opens a file or directory for control calls. Other kinds are not opened, as that has effects.
+    /// Opens a file or directory for ioctls. Returns `None` for other types, because opening them has side effects.
     pub fn descriptor(&self) -> io::Result<Option<OwnedFd>> {
         if !matches!(self.attributes().kind, NodeKind::File | NodeKind::Dir) {
             return Ok(None);

@@ -41,7 +41,7 @@ pub struct Attributes {
     pub identity: (u64, u64),
     /// Last modification of the content, in seconds and nanoseconds since 1970.
     pub modified: (i64, u32),
-    /// Last change of anything about the entry. Nobody can set it.
+    /// Time of the last status change (ctime), which no user can set.
     pub changed: (i64, u32),
     /// Device number of a device node.
     pub device: u64,
@@ -83,7 +83,7 @@ impl Node {
         Ok(Node { fd, attributes })
     }
 
-    /// Its attributes when it was opened.
+    /// Returns the attributes from when the entry was opened.
     pub fn attributes(&self) -> &Attributes {
         &self.attributes
     }

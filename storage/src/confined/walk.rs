@@ -29,12 +29,12 @@ pub enum Visit {
     Leave,
 }
 
-/// Most nested directories in a volume: `rootfs`, and 512 of the guest. Deeper trees are refused: each level holds a
-/// descriptor, and no regular image comes close.
+/// Maximum directory depth in a volume: `rootfs`, and 512 levels of the guest. Deeper trees are refused: each level
+/// holds a descriptor, and no regular image comes close.
 pub const MAX_DEPTH: usize = 513;
 /// Longest path in a volume: that of a file in the deepest directory, if all names have 255 bytes.
 pub const MAX_PATH: usize = (MAX_DEPTH + 1) * 256;
-/// Most directories that a removal holds open at once.
+/// Maximum number of directories that a removal holds open.
 const MAX_OPEN: usize = 64;
 
 impl Tree {
@@ -52,8 +52,8 @@ impl Tree {
         self.walk_below(Path::new(""), visit)
     }
 
-    /// Walks the directory `top`, with paths relative to it. Depth counts from the root, so this accepts the same trees as
-    /// a walk of the whole.
+    /// Walks the directory `top`, with paths relative to it. Depth counts from the root, so this accepts the same trees
+    /// as a walk of the whole.
     pub fn walk_below<E: From<io::Error>>(
         &self,
         top: &Path,
@@ -66,8 +66,8 @@ impl Tree {
         visit(&path, &root, Visit::Leave)
     }
 
-    /// Removes everything in the tree but the root directory, at any depth: directories that are too deep are moved up first.
-    /// An entry that cannot be removed does not stop the removal of the others.
+    /// Removes everything in the tree but the root directory, at any depth: directories that are too deep are moved up
+    /// first. An entry that cannot be removed does not stop the removal of the others.
     pub fn clear(&self) -> io::Result<()> {
         let mut moved = 0;
         loop {
@@ -109,7 +109,7 @@ impl Tree {
         }
         if depth >= MAX_OPEN {
             *moved += 1;
-            // The next round of `clear` removes it.
+            // Move the directory to the root, where the next pass of `clear` removes it.
             return Ok(fs::renameat(parent, name, &self.root, format!(".basalt-deep-{moved}"))?);
         }
         let dir = resolve_at(parent, Path::new(name), OFlags::DIRECTORY)?;

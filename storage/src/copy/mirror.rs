@@ -1,8 +1,9 @@
-//! A copy of a tree that is brought up to date in passes, each of which copies only what has changed since the one before.
+//! A copy of a tree that is brought up to date in passes, each of which copies only what has changed since the one
+//! before.
 //!
-//! An entry is unchanged if it has the same inode and the same time of its last change, which nobody can set. A pass over a
-//! tree that nobody writes to makes the copy exact, whatever happened during earlier passes. It costs one `lstat` for each
-//! unchanged entry, spread over several threads. Everything here blocks.
+//! An entry is unchanged if it has the same inode and the same ctime, which no user can set. A pass over a tree that
+//! nobody writes to makes the copy exact, whatever happened during earlier passes. A pass costs one `lstat` for each
+//! unchanged entry, spread over several threads. All functions do blocking I/O.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::ffi::OsString;
@@ -26,17 +27,18 @@ const CHUNK_ENTRIES: usize = 1024;
 const CHUNKS_PER_THREAD: usize = 16;
 const MAX_THREADS: usize = 8;
 
-/// What is known of the copy. After an error, both can only be discarded.
+/// Tracks the state of each entry of the copy. After an error, the mirror and the copy must be discarded.
 #[derive(Debug, Default)]
 pub(crate) struct Mirror {
-    /// By their paths. Each comes before those in it.
+    /// The directories by path. Parents sort before their children.
     directories: BTreeMap<PathBuf, Directory>,
-    /// When the source was last synced, by the clock of its file system. Later times of change prove nothing: another
-    /// change can get the same time, and a write to a mapped page that is already dirty gets none.
+    /// When the source was last synced, by the clock of its file system. A later ctime does not prove that an entry is
+    /// unchanged: another change can get the same ctime, and a write to an already dirty mapped page does not update
+    /// it.
     synced: (i64, u32),
 }
 
-/// One pass.
+/// The parameters of one pass.
 #[derive(Debug)]
 pub(crate) struct Pass<'a> {
     pub(crate) source: &'a Path,
@@ -49,7 +51,7 @@ pub(crate) struct Pass<'a> {
     pub(crate) cancellation: &'a Cancellation,
 }
 
-/// What those who write to the source do during a pass.
+/// Whether the guests that write to the source are running during a pass.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Writers {
     Running,
@@ -58,7 +60,7 @@ pub(crate) enum Writers {
 
 #[derive(Debug, Default)]
 struct Directory {
-    /// Of its list of names, and its attributes.
+    /// State of the directory's listing and attributes.
     state: State,
     /// Everything but directories, sorted by name.
     entries: Vec<Entry>,
@@ -120,13 +122,14 @@ impl Directory {
 /// A part of a directory, for one thread.
 struct Chunk<'a> {
     path: &'a Path,
-    /// That of the directory itself, in its first chunk.
+    /// State of the directory itself. Set only in its first chunk.
     state: Option<&'a mut State>,
     entries: &'a mut [Entry],
 }
 
 impl Chunk<'_> {
-    /// What cannot be inspected counts as changed, so that the attempt to copy it reports the error.
+    /// Marks changed entries as outdated. An entry that cannot be inspected counts as changed, so that copying it
+    /// reports the error.
     fn check(self, source: &Tree) {
         let directory = source.open_directory(self.path).ok();
         if let Some(state) = self.state {
@@ -145,7 +148,7 @@ impl Mirror {
         let target = Tree::open(pass.target)?.forced();
         copy_root(&source, &target)?;
         if pass.writers == Writers::Running {
-            // The directory was changed just now.
+            // `copy_root` has just changed the target, so its ctime is the file system's current time.
             self.synced = target.stat("")?.changed;
             filesystem::sync(pass.source)?;
         }
@@ -155,14 +158,14 @@ impl Mirror {
         let mut pending: Vec<PathBuf> = changed.map(|(path, _)| path.clone()).collect();
         let mut copy = Copy { source: &source, target: &target, linked: self.linked(), reflink: true, exclude: &[] };
         while let Some(path) = pending.pop() {
-            // It may have been removed with its parent.
+            // The directory may have been removed with its parent.
             let Some(mut directory) = self.directories.remove(&path) else { continue };
             match source.subtree(&path) {
                 Ok(original) => {
                     let node = original.node("")?;
                     let is_root = path.as_os_str().is_empty();
                     if !is_root {
-                        soften(&target.node(&path)?)?;
+                        clear_attributes(&target.node(&path)?)?;
                     }
                     if !directory.state.is_current() {
                         pending.extend(self.list(pass, &original, &target, &path, &mut directory)?);
@@ -173,7 +176,7 @@ impl Mirror {
                         copy_attributes(&node, &target.node(&path)?)?;
                     }
                 }
-                // That has changed its parent, so the next pass removes it.
+                // The removal has changed the parent directory, so the next pass removes the copy.
                 Err(error) if has_vanished(&error) => {}
                 Err(error) => return Err(error),
             }
@@ -202,15 +205,15 @@ impl Mirror {
         };
         std::thread::scope(|scope| {
             for _ in 1..threads {
-                // Without this thread, the others do its work.
+                // If a thread cannot be started, the others do its work.
                 let _ = std::thread::Builder::new().spawn_scoped(scope, work);
             }
             work();
         });
     }
 
-    /// Returns a current name of each file that has several. Its other names can be new without a change to the file, if
-    /// their directory was renamed.
+    /// Returns the path of an up-to-date copy of each file with several hard links. Renaming a directory creates new
+    /// paths to such a file without changing the file.
     fn linked(&self) -> HashMap<(u64, u64), PathBuf> {
         let mut linked = HashMap::new();
         for (path, directory) in &self.directories {
@@ -223,7 +226,8 @@ impl Mirror {
         linked
     }
 
-    /// Gives a directory the names that its original has now. Returns the new subdirectories, which are still empty.
+    /// Updates a directory's listing from its original, and removes deleted entries from the copy. Returns the new
+    /// subdirectories, which are still empty.
     fn list(
         &mut self,
         pass: &Pass<'_>,
@@ -307,7 +311,8 @@ impl Mirror {
                     entry.has_other_names = node.attributes().links > 1;
                     pass.progress.add(node.attributes().size);
                 }
-                // Its other name has gone, or the guest holds a lease on it, which it now has to give up.
+                // Left for a later pass: another hard link was removed, or the guest holds a lease that it must now
+                // release.
                 Err(error)
                     if pass.writers == Writers::Running
                         && (has_vanished(&error) || error.kind() == io::ErrorKind::WouldBlock) => {}
@@ -322,9 +327,9 @@ fn has_vanished(error: &io::Error) -> bool {
     matches!(Errno::from_io_error(error), Some(Errno::NOENT | Errno::NOTDIR | Errno::LOOP))
 }
 
-/// Removes from a copied directory what forbids changes, what new entries would inherit, and what its original may have
-/// lost. It gets its attributes again afterwards.
-fn soften(directory: &Node) -> io::Result<()> {
+/// Clears the flags and extended attributes of a copied directory: they may forbid changes, be inherited by new
+/// entries, or no longer exist on the original. The caller copies the attributes again afterwards.
+fn clear_attributes(directory: &Node) -> io::Result<()> {
     directory.set_flags(Flags::empty())?;
     for name in directory.xattrs()?.into_iter().filter(|name| name != SELINUX_LABEL) {
         match directory.remove_xattr(name) {

@@ -5,8 +5,9 @@
 //!         snapshots/<id>/     the snapshots, as they will be
 //! ```
 //!
-//! They are moved into place in two steps: first the snapshots, to a directory that no stamp names yet, then the volume,
-//! whose stamp names it. An older volume that is replaced or refreshed stays until then.
+//! A volume is installed in two steps: first its snapshots are moved to a directory that no stamp refers to yet, then
+//! the volume, whose stamp refers to that directory. A volume that is replaced or refreshed stays until the second
+//! step.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -38,13 +39,13 @@ pub(super) struct DirBuild {
 #[derive(Debug, Clone)]
 pub(super) struct StagedVolume {
     directory: Arc<TempDirectory>,
-    /// The directory of the present state, unless that is `volume`.
+    /// The snapshot directory that holds the current state. `None` if the state is in `volume`.
     present: Option<PathBuf>,
     /// Number of the newest snapshot.
     number: u64,
     /// Stamp of the volume that is refreshed, and keeps its snapshots.
     refreshes: Option<VolumeStamp>,
-    /// Whether it holds more than copies.
+    /// Whether the caller has written data, which requires a sync of the whole file system.
     written: bool,
     /// Whether `volume` is a copy that shares frozen layers. All other states are raw until they are installed.
     pub(super) layered: bool,
@@ -65,7 +66,7 @@ impl StagedVolume {
 }
 
 impl DirBuild {
-    /// Changes the staged volume. After an error it can only be dropped.
+    /// Runs blocking work on the staged volume. After an error, the build can only be dropped.
     async fn change<T: Send + 'static>(
         &mut self,
         name: &'static str,
@@ -85,7 +86,7 @@ impl Build for DirBuild {
         let to = self.to;
         let begin = move |inner: &Inner, staged: &mut StagedVolume| {
             if keep {
-                inner.separate(staged)?;
+                inner.copy_state_to_volume(staged)?;
             } else {
                 inner.empty(staged, &to)?;
             }
@@ -113,7 +114,8 @@ impl Build for DirBuild {
         let DirBuild { store, to, mut staged } = *self;
         store
             .cancellable("store volume", move |inner, cancellation| {
-                let done = inner.separate(&mut staged).and_then(|()| inner.install(&staged, &to, cancellation));
+                let done =
+                    inner.copy_state_to_volume(&mut staged).and_then(|()| inner.install(&staged, &to, cancellation));
                 drop(staged);
                 inner.remove_unused();
                 done
@@ -123,14 +125,14 @@ impl Build for DirBuild {
 }
 
 impl Inner {
-    /// A new volume that is empty so far.
+    /// Stages a new, empty volume.
     pub(super) fn stage_empty(&self, to: &NewVolume) -> Result<StagedVolume, Error> {
         let mut staged = self.stage()?;
         self.empty(&mut staged, to)?;
         Ok(staged)
     }
 
-    /// Directories for a new volume.
+    /// Creates the staging directories for a new volume.
     pub(super) fn stage(&self) -> Result<StagedVolume, Error> {
         let directory = Arc::new(self.temp_directory()?);
         let staged =
@@ -139,7 +141,7 @@ impl Inner {
         Ok(staged)
     }
 
-    /// The next state of an existing volume, which begins with one of its snapshots, or with its present content.
+    /// Stages a refresh of an existing volume, starting from the snapshot `base` or from its current content.
     pub(super) fn stage_refresh(&self, to: &NewVolume, base: Option<SnapshotId>) -> Result<StagedVolume, Error> {
         self.check_size(to)?;
         let point = base.map_or(Point::Now, Point::Snapshot);
@@ -171,19 +173,19 @@ impl Inner {
     /// Makes the present state an empty one.
     fn empty(&self, staged: &mut StagedVolume, to: &NewVolume) -> Result<(), Error> {
         let volume = staged.volume();
-        let trees = &self.abilities.trees;
+        let trees = &self.capabilities.trees;
         let made = trees.remove(&volume).and_then(|()| trees.make(&volume)).and_then(|()| make_empty(&volume, to));
         staged.present = None;
         made.map_err(|error| self.failed("make empty state", error))
     }
 
-    /// Gives the present state a directory of its own.
-    fn separate(&self, staged: &mut StagedVolume) -> Result<(), Error> {
+    /// Copies the current state to `volume` if it is still in a snapshot's directory.
+    fn copy_state_to_volume(&self, staged: &mut StagedVolume) -> Result<(), Error> {
         let Some(present) = staged.present.take() else { return Ok(()) };
         self.duplicate(&present, &staged.volume(), &mut |_| {})
     }
 
-    /// Makes the present state a snapshot. It is copied only if it is needed once more.
+    /// Makes the current state a snapshot. The state is moved, and copied back only if it is needed again.
     fn keep(&self, staged: &mut StagedVolume, to: &NewVolume, id: SnapshotId, guid: Guid) -> Result<(), Error> {
         let target = staged.snapshot(id);
         let exists = |path: &Path| path.try_exists().map_err(|error| self.failed("look for snapshot", error));
@@ -226,37 +228,37 @@ impl Inner {
         } else {
             disk::fit(&staged.volume(), to.content, to.size, 0, ORIGIN)?;
         }
-        let brings = std::fs::read_dir(staged.snapshots()).map_err(failed)?.next().is_some();
+        let has_snapshots = std::fs::read_dir(staged.snapshots()).map_err(failed)?.next().is_some();
         let stamp = match staged.refreshes {
             None => self.new_stamp(to)?,
             Some(stamp) => {
                 if !to.idle {
-                    // It may have been deleted meanwhile.
+                    // The volume may have been deleted during the build.
                     self.require(to.id)?;
                 }
-                VolumeStamp { refresh: if brings { Some(Uuid::new_v4()) } else { stamp.refresh }, ..stamp }
+                VolumeStamp { refresh: if has_snapshots { Some(Uuid::new_v4()) } else { stamp.refresh }, ..stamp }
             }
         };
         if stamp.layered && !staged.layered {
-            self.wrap(&staged.volume())?;
+            self.convert_to_layers(&staged.volume())?;
         }
         stamp.write(&staged.volume()).map_err(failed)?;
         let synced = if staged.written {
             filesystem::sync(&staged.directory.path)
         } else {
-            self.abilities.trees.sync_copies(&staged.directory.path)
+            self.capabilities.trees.sync_copies(&staged.directory.path)
         };
         synced.map_err(failed)?;
-        // Only what is on disk is counted, and the content may leave no space for another file.
-        self.fit_files(&staged.volume(), to)?;
+        // Set the limit last: only synced data is accounted, and the content may leave no space for another file.
+        self.limit_new_volume(&staged.volume(), to)?;
         let snapshots = stamp.arrived().unwrap_or_else(|| stamp.snapshots());
         self.commit(to.id, cancellation, || {
-            if brings {
+            if has_snapshots {
                 self.rename(&staged.snapshots(), &self.base.join("snapshots").join(snapshots))?;
             }
             self.put(&staged.volume(), to.id)
         })?;
-        self.part_with_snapshots(&stamp);
+        self.remove_replaced_snapshots(&stamp);
         self.attach(to.id)
     }
 }

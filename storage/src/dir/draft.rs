@@ -16,13 +16,13 @@ use crate::copy::mirror::{Mirror, Pass, Writers};
 use crate::transfer::CHECKSUMS;
 use crate::{Attached, Draft, Error, NewVolume, Progress, ROOTFS, Recurrence, Selection, shift};
 
-/// Most passes while the guests run. Each copies what has changed during the one before.
+/// Maximum number of passes while the guests run. Each pass copies what has changed during the previous one.
 const MAX_PASSES: usize = 3;
 /// After a pass as short as this, another one would not shorten the pause.
 const SHORT_PASS: Duration = Duration::from_millis(500);
 /// How long the files of a regular draft are kept for the next one.
 const SPARE_LIFETIME: Duration = Duration::from_secs(3600);
-/// Checksums are only valid for the inodes that they were computed of, so a draft keeps its own.
+/// Files that a draft does not mirror. Cached checksums are valid only for the inodes that they were computed from.
 const EXCLUDED: [&str; 3] = [STAMPS[0], STAMPS[1], CHECKSUMS];
 
 /// The files of a draft.
@@ -42,20 +42,20 @@ impl Files {
     }
 }
 
-/// What is kept of regular drafts.
+/// State that is kept between regular drafts, so that the next draft copies only changes.
 #[derive(Debug, Default)]
-pub(super) struct RegularDrafts(Mutex<Kept>);
+pub(super) struct RegularDrafts(Mutex<DraftCache>);
 
 #[derive(Debug, Default)]
-struct Kept {
-    /// Those that are snapshots now.
+struct DraftCache {
+    /// Mirror state of the drafts that have become snapshots.
     snapshots: BTreeMap<(VolumeId, SnapshotId), Mirror>,
-    /// Those whose snapshots were removed, with the time of that.
+    /// Files of the drafts whose snapshots were removed, with the time of the removal.
     spares: BTreeMap<VolumeId, (Files, Instant)>,
 }
 
 impl RegularDrafts {
-    fn lock(&self) -> MutexGuard<'_, Kept> {
+    fn lock(&self) -> MutexGuard<'_, DraftCache> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -64,7 +64,7 @@ impl RegularDrafts {
         self.lock().spares.retain(|_, (_, since)| since.elapsed() < SPARE_LIFETIME);
     }
 
-    /// Releases all that is kept for a volume.
+    /// Releases the spare files and mirror state of a volume.
     pub(super) fn forget(&self, id: VolumeId) {
         let mut kept = self.lock();
         kept.spares.remove(&id);
@@ -161,7 +161,7 @@ impl Inner {
     ) -> Result<Option<Files>, Error> {
         self.require(id)?;
         let root = self.volume(id).join(ROOTFS);
-        if self.abilities.trees.copies_at_once() || !root.is_dir() {
+        if self.capabilities.trees.copies_at_once() || !root.is_dir() {
             return Ok(None);
         }
         shift::recover(&root)?;
@@ -183,7 +183,7 @@ impl Inner {
             if begun.elapsed() < SHORT_PASS {
                 break;
             }
-            // Later passes copy the same files again.
+            // Do not report the progress of later passes, which copy the same files again.
             progress = Progress::new();
         }
         Ok(Some(files))
@@ -203,10 +203,10 @@ impl Inner {
         files.mirror.update(&pass).map_err(|error| self.failed("copy volume", error))
     }
 
-    /// Moves a snapshot aside for the next draft, if it was a regular one.
+    /// If the snapshot was made from a regular draft, moves its files aside for reuse by the next draft.
     pub(super) fn keep_as_spare(&self, id: VolumeId, snapshot: SnapshotId, directory: &Path) {
         let Some(mirror) = self.regular_drafts.lock().snapshots.remove(&(id, snapshot)) else { return };
-        // After a failure, the caller removes it like any other snapshot.
+        // On failure, the caller removes the snapshot as usual.
         let Ok(temporary) = self.temp_directory() else { return };
         let files = Files { directory: temporary, mirror };
         if std::fs::rename(directory, files.path()).is_ok() {

@@ -23,7 +23,7 @@ impl Images for DirStore {
         let place = self.inner.place();
         let make = |inner: &Inner| -> Result<PathBuf, Error> {
             let temp = inner.temp_path();
-            inner.abilities.trees.make(&temp).map_err(|error| inner.failed("prepare image", error))?;
+            inner.capabilities.trees.make(&temp).map_err(|error| inner.failed("prepare image", error))?;
             Ok(temp)
         };
         let temp = self.blocking("prepare image", make).await?;

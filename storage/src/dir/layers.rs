@@ -5,11 +5,11 @@
 //!                      layers/                        the chain
 //!                      files/                         all that a raw volume has beside its disk
 //! ```
-//! Only the stamp makes a directory layered. Content from outside arrives raw and is then moved to `files`, so that only
-//! files made here are opened as qcow2. Readers get the disk raw, from a FUSE export.
+//! Only the stamp marks a directory as layered. External content arrives raw and is then moved to `files`, so only
+//! files that this module has created are opened as qcow2. Readers get the raw disk from a FUSE export.
 //!
-//! **Failure.** A layer's file exists before it is listed, and is removed only when neither the list nor QEMU has it. Each
-//! operation first completes an interrupted one. Everything here blocks.
+//! **Failure.** A layer's file exists before it is listed, and is removed only when neither the list nor QEMU has it.
+//! Each operation first completes an interrupted one. Everything here blocks.
 
 mod merge;
 
@@ -71,7 +71,12 @@ impl Inner {
         let chain = Chain { directory: directory.join(LAYERS), lower: Vec::new(), top: base };
         let link = || {
             make_layout(directory)?;
-            self.abilities.trees.copy(&image, &directory.join(FILES), &[&STAMPS[..], &[DISK]].concat(), &mut |_| {})?;
+            self.capabilities.trees.copy(
+                &image,
+                &directory.join(FILES),
+                &[&STAMPS[..], &[DISK]].concat(),
+                &mut |_| {},
+            )?;
             std::fs::hard_link(image.join(DISK), chain.path(&base))
         };
         link().map_err(|error| self.failed("fill volume", error))?;
@@ -79,8 +84,8 @@ impl Inner {
     }
 
     /// Turns a raw volume under construction into one whose only layer is its disk.
-    pub(super) fn wrap(&self, directory: &Path) -> Result<(), Error> {
-        let wrap = || {
+    pub(super) fn convert_to_layers(&self, directory: &Path) -> Result<(), Error> {
+        let convert_to_layers = || {
             let found = std::fs::symlink_metadata(directory.join(DISK))?;
             if found.nlink() > 1 {
                 return Err(io::Error::new(io::ErrorKind::InvalidData, "the disk has a second name"));
@@ -97,12 +102,13 @@ impl Inner {
             chain.write()?;
             File::open(directory)?.sync_all()
         };
-        wrap().map_err(|error| self.failed("prepare layers", error))
+        convert_to_layers().map_err(|error| self.failed("prepare layers", error))
     }
 
-    /// Moves an unused volume to the new directory `to` as a raw one, if that needs no copy. Returns whether it did.
+    /// Moves an unused volume to the new directory `to` as a raw volume, if it has only one layer. Returns whether it
+    /// did.
     pub(super) fn unwrap_into(&self, id: VolumeId, to: &Path) -> Result<bool, Error> {
-        let _held = self.chain_locks.lock(id);
+        let _guard = self.chain_locks.lock(id);
         let chain = self.chain(&self.volume(id))?;
         if !chain.lower.is_empty() {
             return Ok(false);
@@ -122,8 +128,8 @@ impl Inner {
         self.push(chain, size, true).map(drop)
     }
 
-    /// Copies a layered state to the new directory `to`: as links to frozen layers, or else raw. The disk is copied as it
-    /// is at one moment, even if its guest runs.
+    /// Copies a layered state to the new directory `to`: as links to frozen layers, or else raw. The disk is copied as
+    /// it is at one moment, even if its guest runs.
     pub(super) fn copy_layers(
         &self,
         id: VolumeId,
@@ -135,7 +141,7 @@ impl Inner {
         if point == Point::Now {
             self.shorten_chain(id)?;
         }
-        let held = self.chain_locks.lock(id);
+        let guard = self.chain_locks.lock(id);
         let from = self.stored(id, point)?.directory;
         let chain = if point == Point::Now { self.freeze(id)? } else { self.chain(&from)? };
         let failed = |error| self.failed("copy volume", error);
@@ -144,11 +150,11 @@ impl Inner {
             let link = |layer: &Layer| std::fs::hard_link(chain.path(layer), linked.path(layer));
             make_layout(to).and_then(|()| chain.layers().iter().try_for_each(link)).map_err(failed)?;
             linked.write().map_err(failed)?;
-            drop(held);
+            drop(guard);
             return self.duplicate(&from.join(FILES), &to.join(FILES), copied);
         }
         let export = self.export(&chain, false)?;
-        drop(held);
+        drop(guard);
         self.duplicate(&from.join(FILES), to, copied)?;
         copy_file(&export.file, &to.join(DISK), chain.top.size).map_err(failed)?;
         copied(chain.top.size);
@@ -158,14 +164,16 @@ impl Inner {
     pub(super) fn view_layers(&self, id: VolumeId, point: Point) -> Result<TreeView, Error> {
         let is_written =
             |chain: &Chain| Ok::<_, Error>(point == Point::Now && self.has_writer(chain, &chain.layers())?);
-        // Each view of a running guest adds a layer. A concurrent merge may fail this look, which is repeated under the lock.
+        // Each view of a running guest adds a layer, so merge first. A concurrent merge may make this check fail; it is
+        // repeated under the lock.
         if self.chain(&self.volume(id)).and_then(|chain| is_written(&chain)).unwrap_or(false) {
             self.merge_layers(id);
         }
-        let _held = self.chain_locks.lock(id);
+        let _guard = self.chain_locks.lock(id);
         let directory = self.stored(id, point)?.directory;
         let mut chain = self.chain(&directory)?;
-        // The metadata of an open layer is partly in QEMU's memory. Otherwise nothing is written, as the pool may be full.
+        // Freeze an open layer, whose metadata is partly in QEMU's memory. Otherwise write nothing, as the pool may be
+        // full.
         if is_written(&chain)? {
             chain = self.freeze(id)?;
         }
@@ -176,18 +184,18 @@ impl Inner {
 
     /// Grows a disk by a larger top layer, which takes effect atomically.
     pub(super) fn grow_layers(&self, id: VolumeId, size: u64) -> Result<(), Error> {
-        let _held = self.chain_locks.lock(id);
+        let _guard = self.chain_locks.lock(id);
         let size = disk::rounded(size);
         let chain = self.chain(&self.volume(id))?;
         if size <= chain.top.size {
             return if size == chain.top.size { Ok(()) } else { Err(disk::cannot_shrink(chain.top.size, size)) };
         }
-        if self.settle(id, &chain)? == Followed::Suspended {
+        if self.switch_guest(id, &chain)? == Followed::Suspended {
             return Err(suspended(id));
         }
-        // A running guest moves its partition table itself.
+        // A running guest moves its backup partition table itself.
         let is_unused = !self.has_writer(&chain, &[chain.top])?;
-        self.settle(id, &self.push(chain, size, is_unused)?).map(drop)
+        self.switch_guest(id, &self.push(chain, size, is_unused)?).map(drop)
     }
 
     /// Bytes that a snapshot adds to the one before it.
@@ -197,12 +205,12 @@ impl Inner {
         Ok(top.blocks() * 512 + self.measure(&directory.join(FILES), "snapshot")?)
     }
 
-    /// Returns frozen layers with the present content of a volume. They exist while the caller holds its lock.
+    /// Returns frozen layers with the current content of a volume. They exist while the caller holds the chain lock.
     fn freeze(&self, id: VolumeId) -> Result<Chain, Error> {
         let failed = |error| self.failed("freeze layers", error);
         let mut chain = self.chain(&self.volume(id))?;
-        if self.settle(id, &chain)? == Followed::Suspended {
-            // Unlisted, so the next operation removes this name of the copy.
+        if self.switch_guest(id, &chain)? == Followed::Suspended {
+            // Copy the top layer. The copy is not listed, so the next operation unlinks it from this directory.
             let top = Layer::new(chain.top.format, chain.top.size);
             let file = File::open(chain.path(&chain.top)).map_err(failed)?;
             file.metadata().and_then(|found| copy_file(&file, &chain.path(&top), found.len())).map_err(failed)?;
@@ -211,7 +219,7 @@ impl Inner {
         if self.has_writer(&chain, &[chain.top])? || !chain.has_empty_top().map_err(failed)? {
             let size = chain.top.size;
             chain = self.push(chain, size, false)?;
-            if self.settle(id, &chain)? == Followed::Suspended {
+            if self.switch_guest(id, &chain)? == Followed::Suspended {
                 return Err(suspended(id));
             }
         }
@@ -224,8 +232,8 @@ impl Inner {
         self.create_top(&pushed)?;
         if is_unused && size > chain.top.size {
             let export = self.export(&pushed, true)?;
-            let extended =
-                disk::has_grown(&export.file, size).and_then(|()| Handle::current().block_on(export.close()));
+            let extended = disk::extend_partition_table(&export.file, size)
+                .and_then(|()| Handle::current().block_on(export.close()));
             extended.map_err(|error| self.failed("extend partition table", error))?;
         }
         pushed.write().map_err(|error| self.failed("list layers", error))?;
@@ -236,7 +244,7 @@ impl Inner {
     fn create_top(&self, chain: &Chain) -> Result<(), Error> {
         let path = chain.path(&chain.top);
         let step = "create layer";
-        // The program keeps the mode of an existing file.
+        // Create the file first to set its mode, which `qemu-img` keeps.
         let file = create(&path).map_err(|error| self.failed(step, error))?;
         let command = Invocation::new("qemu-img")
             .args(["create", "-q", "-f", "qcow2", "-o", OPTIONS])
@@ -245,8 +253,9 @@ impl Inner {
         file.sync_all().map_err(|error| self.failed(step, error))
     }
 
-    /// Has the guest of a volume use its listed `chain`, checks that it does, and removes unlisted files.
-    fn settle(&self, id: VolumeId, chain: &Chain) -> Result<Followed, Error> {
+    /// Switches the volume's guest to the listed `chain`, checks that no lower layer has a writer, and removes unlisted
+    /// files.
+    fn switch_guest(&self, id: VolumeId, chain: &Chain) -> Result<Followed, Error> {
         let followed = self.engine.as_ref().map(|engine| Handle::current().block_on(engine.follow(id)));
         let step = || format!("switch the guest of volume {id} to new layers");
         let followed =

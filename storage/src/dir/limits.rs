@@ -1,4 +1,4 @@
-//! Limits for the files of volumes, on file systems that have them. The file system alone records them.
+//! Size limits for volumes of files, on file systems that support them. The limits are stored only in the file system.
 
 use std::fmt::Debug;
 use std::io;
@@ -9,17 +9,17 @@ use basalt_model::VolumeId;
 use super::Inner;
 use crate::{Content, Error, NewVolume, filesystem};
 
-/// The limits of a file system, each for all files in one directory. Everything here blocks.
+/// A file system's size limits, each of which covers one directory tree. All methods do blocking I/O.
 pub(crate) trait Limits: Debug + Send + Sync {
     /// Bytes that count towards the limit of a directory. Some file systems only count what is on disk.
     fn used(&self, directory: &Path) -> io::Result<u64>;
 
-    /// The same, if the file system counts them already.
+    /// Like `used`, but returns `None` instead of enabling space accounting for the directory.
     fn counted(&self, directory: &Path) -> io::Result<Option<u64>> {
         self.limit(directory)?.map(|_| self.used(directory)).transpose()
     }
 
-    /// Does what the file system does not do by itself to keep the volumes in this directory within their limits.
+    /// Does any periodic maintenance that the file system needs to enforce the limits of the volumes in this directory.
     fn adjust(&self, _volumes: &Path) -> io::Result<()> {
         Ok(())
     }
@@ -32,8 +32,8 @@ pub(crate) trait Limits: Debug + Send + Sync {
 }
 
 impl Inner {
-    /// Limits the files of a volume that is being made to its size.
-    pub(super) fn fit_files(&self, directory: &Path, volume: &NewVolume) -> Result<(), Error> {
+    /// Applies the size limit to a volume under construction.
+    pub(super) fn limit_new_volume(&self, directory: &Path, volume: &NewVolume) -> Result<(), Error> {
         match volume.content {
             Content::Files => self.limit(directory, volume.size),
             Content::Block | Content::Iso => Ok(()),
@@ -43,7 +43,7 @@ impl Inner {
     /// Changes the limit for the files of a volume that may be in use.
     pub(super) fn resize_files(&self, id: VolumeId, size: Option<u64>) -> Result<(), Error> {
         let directory = self.volume(id);
-        if size.is_some() && self.abilities.limits.is_some() {
+        if size.is_some() && self.capabilities.limits.is_some() {
             filesystem::sync(&directory).map_err(|error| self.failed("limit files", error))?;
         }
         self.limit(&directory, size)
@@ -52,14 +52,14 @@ impl Inner {
     /// Limits the files in the directory of a volume, or removes their limit.
     fn limit(&self, directory: &Path, size: Option<u64>) -> Result<(), Error> {
         let failed = |error| self.failed("limit files", error);
-        let (limits, size) = match (&self.abilities.limits, size) {
+        let (limits, size) = match (&self.capabilities.limits, size) {
             (None, None) => return Ok(()),
             (None, Some(_)) => return Err(self.no_quota()),
             (Some(limits), None) => return limits.set_limit(directory, None).map_err(failed),
             (Some(limits), Some(size)) => (limits, size),
         };
         let used = limits.used(directory).map_err(failed)?;
-        // A volume that exceeds its limit must not keep other settings from being applied.
+        // Accept an unchanged limit even if it is exceeded, so that other settings can still be applied.
         if used > size && limits.limit(directory).map_err(failed)? != Some(size) {
             return Err(Error::invalid("size", format!("must be at least {used} bytes, the size of the content")));
         }
@@ -68,16 +68,16 @@ impl Inner {
 
     /// See [`Limits::adjust`]. If it fails, the next call tries again.
     pub(super) fn adjust_limits(&self) {
-        if let Some(limits) = &self.abilities.limits
+        if let Some(limits) = &self.capabilities.limits
             && let Err(error) = limits.adjust(&self.base.join("instances"))
         {
             tracing::warn!(pool = %self.pool, %error, "cannot adjust the limits of volumes");
         }
     }
 
-    /// Gives the files in directory `to` the limit of those in `from`, even if they take more.
-    pub(super) fn keep_limit(&self, from: &Path, to: &Path) -> Result<(), Error> {
-        let Some(limits) = &self.abilities.limits else { return Ok(()) };
+    /// Copies the limit of directory `from` to directory `to`, even if the files in `to` exceed it.
+    pub(super) fn copy_limit(&self, from: &Path, to: &Path) -> Result<(), Error> {
+        let Some(limits) = &self.capabilities.limits else { return Ok(()) };
         let keep = || match limits.limit(from)? {
             None => Ok(()),
             limit => limits.set_limit(to, limit),
@@ -87,7 +87,7 @@ impl Inner {
 
     /// Removes the limit of the files in a directory.
     pub(super) fn remove_limit(&self, directory: &Path) -> io::Result<()> {
-        match &self.abilities.limits {
+        match &self.capabilities.limits {
             None => Ok(()),
             Some(limits) => limits.set_limit(directory, None),
         }

@@ -1,8 +1,8 @@
-//! Puts complete volumes into place, and removes what calls that failed or were killed have left.
+//! Moves complete volumes into place, and removes the leftovers of failed or killed calls.
 //!
-//! A volume that replaces another is exchanged with it in one step, and so are their snapshots, because the stamp of a
-//! volume names the directory of its snapshots. Some file systems cannot exchange two directories. There the old volume is
-//! moved aside first, and back when the pool is opened, unless the new one has followed.
+//! A volume that replaces another is exchanged with it atomically. That also switches the snapshots, because a volume's
+//! stamp names the directory of its snapshots. On file systems that cannot exchange directories, the old volume is
+//! moved aside first. After a crash, it is moved back when the pool is opened, unless the new volume is in place.
 
 use std::fs::File;
 use std::io;
@@ -18,7 +18,7 @@ use crate::cancellation::Cancellation;
 use crate::{Attached, Content, Error, NewVolume, Owner};
 
 /// Extension of a volume that was moved aside.
-const ASIDE: &str = "old";
+const REPLACED_EXTENSION: &str = "old";
 
 impl Inner {
     /// The volume if it is complete. A volume with another epoch is an error, unless it will be replaced. If the volume
@@ -34,10 +34,10 @@ impl Inner {
         Ok(None)
     }
 
-    /// Refuses a limit that the pool cannot keep.
+    /// Refuses a size limit that the pool cannot enforce.
     pub(super) fn check_size(&self, wanted: &NewVolume) -> Result<(), Error> {
         match wanted.content {
-            Content::Files if wanted.size.is_some() && self.abilities.limits.is_none() => Err(self.no_quota()),
+            Content::Files if wanted.size.is_some() && self.capabilities.limits.is_none() => Err(self.no_quota()),
             Content::Files | Content::Block | Content::Iso => Ok(()),
         }
     }
@@ -56,19 +56,19 @@ impl Inner {
         })
     }
 
-    /// Makes the final change to the directory of a volume, unless the call was cancelled. A merge of its layers may still
-    /// be running. Waiting for that inside the commit would block the task that cancels.
+    /// Makes the final change to the directory of a volume, unless the call was cancelled. The chain lock is taken
+    /// first: waiting for a merge of layers inside the commit would block the task that cancels.
     pub(super) fn commit(
         &self,
         id: VolumeId,
         cancellation: &Cancellation,
         change: impl FnOnce() -> Result<(), Error>,
     ) -> Result<(), Error> {
-        let _held = self.chain_locks.lock(id);
+        let _guard = self.chain_locks.lock(id);
         cancellation.commit(change)
     }
 
-    /// Moves a complete volume into place. If there is another one, that is in the directory `new` afterwards.
+    /// Moves a complete volume into place. An existing volume ends up in the directory `new`.
     pub(super) fn put(&self, new: &Path, id: VolumeId) -> Result<(), Error> {
         if self.exists(id)? { self.exchange(new, id) } else { self.rename(new, &self.volume(id)) }
     }
@@ -82,17 +82,20 @@ impl Inner {
         };
         let synced = exchanged.and_then(|()| File::open(place.parent().unwrap_or(&self.base))?.sync_all());
         synced.map_err(|error| self.failed("move into place", error))?;
-        // Once the old files are gone, a limit that is left means nothing.
+        // A failure is harmless: the limit has no effect once the old files are removed.
         let _ = self.remove_limit(new);
         Ok(())
     }
 
-    /// Ends the exchanges that a crash has interrupted. Only call this while the pool is opened.
+    /// Completes or rolls back the exchanges that a crash has interrupted. Only call this while opening the pool.
     pub(super) fn recover_exchanges(&self) -> Result<(), Error> {
         for name in self.names("instances")? {
-            let Some(id) = name.strip_suffix(ASIDE).and_then(|id| id.strip_suffix('.')?.parse().ok()) else { continue };
+            let Some(id) = name.strip_suffix(REPLACED_EXTENSION).and_then(|id| id.strip_suffix('.')?.parse().ok())
+            else {
+                continue;
+            };
             let place = self.volume(id);
-            let aside = self.volume(id).with_extension(ASIDE);
+            let aside = self.volume(id).with_extension(REPLACED_EXTENSION);
             match self.stamp(id)? {
                 Some(_) => self.discard(&aside, "remove replaced volume")?,
                 None => {
@@ -104,8 +107,8 @@ impl Inner {
         Ok(())
     }
 
-    /// Removes directories of snapshots that no volume names, of one volume or of all. A crash has left them, or a volume
-    /// that was replaced.
+    /// Removes the snapshot directories that no volume's stamp refers to, for one volume or for all. Crashes and
+    /// replaced volumes leave such directories.
     pub(super) fn sweep_snapshots(&self, of: Option<VolumeId>) -> Result<(), Error> {
         for name in self.names("snapshots")? {
             let Some(id) = owner(&name).filter(|id| of.is_none_or(|of| of == *id)) else { continue };
@@ -117,7 +120,7 @@ impl Inner {
     }
 
     /// Removes the snapshots of a volume that was replaced. If that fails, it is done when the pool is opened next.
-    pub(super) fn part_with_snapshots(&self, stamp: &VolumeStamp) {
+    pub(super) fn remove_replaced_snapshots(&self, stamp: &VolumeStamp) {
         if stamp.replaced
             && let Err(error) = self.sweep_snapshots(Some(stamp.volume))
         {
@@ -126,9 +129,9 @@ impl Inner {
     }
 }
 
-/// Exchanges two directories on a file system that has no single step for it.
+/// Exchanges two directories on a file system that lacks `RENAME_EXCHANGE`.
 fn exchange_in_steps(new: &Path, place: &Path) -> io::Result<()> {
-    let aside = place.with_extension(ASIDE);
+    let aside = place.with_extension(REPLACED_EXTENSION);
     std::fs::rename(place, &aside)?;
     match std::fs::rename(new, place) {
         Ok(()) => std::fs::rename(aside, new),

@@ -1,9 +1,7 @@
-//! Limits for the files of volumes, where the file system has quotas for projects: ext4 and xfs that are mounted with
-//! `prjquota`.
+//! Size limits through project quotas, on ext4 and xfs that are mounted with `prjquota`.
 //!
-//! The files of a limited volume belong to a project of their own. Each of them has its number, and what is made in a
-//! directory inherits that. Which project a volume has, and its limit, is read from the file system: nothing else records
-//! it.
+//! The files of a limited volume belong to a quota project of their own. Each file carries the project id, and new
+//! files inherit it from their directory. The id and the limit of a volume are stored only in the file system.
 
 mod call;
 
@@ -18,16 +16,16 @@ use rustix::fs::{major, minor};
 use super::limits::Limits;
 use crate::confined::{NodeKind, Tree, Visit};
 
-/// The projects of a file system.
+/// The quota projects of a file system.
 #[derive(Debug)]
 pub(super) struct Projects {
-    /// Any directory on it.
+    /// Any directory on the file system.
     directory: File,
 }
 
 impl Projects {
-    /// Those of the file system that holds `base`, if they have quotas there. None if `base` itself is in a project:
-    /// nothing of another one can be moved to a directory that hands on its own.
+    /// Returns `None` if the file system that holds `base` has no project quotas, or if `base` itself is in a project:
+    /// files of another project cannot be renamed into a directory whose project is inherited.
     pub(super) fn find(base: &Path) -> io::Result<Option<Self>> {
         block_in_place(|| {
             let directory = File::open(base)?;
@@ -46,7 +44,7 @@ impl Projects {
         })
     }
 
-    /// The project that everything in a directory belongs to. It gets one of its own if it has none.
+    /// Returns the project id of a directory tree, after assigning a new one if it has none.
     fn of(&self, directory: &Path) -> io::Result<u32> {
         let tree = Tree::open(directory)?;
         let top = tree.reopen()?;
@@ -58,12 +56,12 @@ impl Projects {
         tree.walk::<io::Error>(&mut |path, node, visit| {
             let joined = match node.attributes().kind {
                 _ if visit == Visit::Leave || path.as_os_str().is_empty() => Ok(()),
-                // Before its entries are listed: what is made there meanwhile inherits the project.
+                // Set before the directory is listed, so that entries created concurrently inherit the project.
                 NodeKind::Dir => node.despite_protection(|| call::join(tree.subtree(path)?.reopen()?, project, true)),
                 NodeKind::File => {
                     node.despite_protection(|| call::join(node.reopen(true, false, false)?, project, false))
                 }
-                // They take no space of their own.
+                // These types use no data blocks.
                 NodeKind::Symlink
                 | NodeKind::Fifo
                 | NodeKind::Socket
@@ -71,17 +69,17 @@ impl Projects {
                 | NodeKind::BlockDevice => Ok(()),
             };
             match joined {
-                // A guest has removed it.
+                // A guest has removed the entry.
                 Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
                 joined => joined,
             }
         })?;
-        // The last: until then, all this is repeated.
+        // The top directory is last, so that an interrupted assignment is repeated.
         call::join(&top, project, true)?;
         Ok(project)
     }
 
-    /// The number of a project without files. Others use projects on this file system, too.
+    /// Returns a random unused project id. Other software may use projects on this file system too.
     fn unused(&self) -> io::Result<u32> {
         loop {
             let project = (uuid::Uuid::new_v4().as_fields().0 >> 2) | (1 << 30);
@@ -120,9 +118,9 @@ impl Limits for Projects {
             None => call::project(File::open(directory)?)?,
         };
         match (project, bytes) {
-            // It has none.
+            // The directory has no project, and so no limit to remove.
             (0, _) => Ok(()),
-            // The project without a limit is free again once the files are gone.
+            // A project without a limit can be reused once its files are removed.
             (project, bytes) => call::set_limit(&self.directory, project, bytes.unwrap_or(0)),
         }
     }

@@ -76,9 +76,9 @@ impl Inner {
                 Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
                 read => serde_json::from_slice(&read?)?,
             };
-            self.carry_out(&journal)?;
+            self.apply_journal(&journal)?;
             std::fs::remove_file(self.journal(from))?;
-            // A journal that came back could rename a later volume with the old id.
+            // Sync the removal: a journal that reappeared after a crash could rename a later volume with the old id.
             Tree::open(&self.base.join("snapshots"))?.sync()
         };
         finish().map_err(|error| self.failed("rename volume", error))
@@ -88,8 +88,8 @@ impl Inner {
         self.base.join("snapshots").join(format!("{JOURNAL_PREFIX}{from}"))
     }
 
-    /// Each step can be repeated.
-    fn carry_out(&self, Journal { from, to, snapshots }: &Journal) -> io::Result<()> {
+    /// Performs the rename that a journal describes. Each step is idempotent.
+    fn apply_journal(&self, Journal { from, to, snapshots }: &Journal) -> io::Result<()> {
         let all = self.base.join("snapshots");
         let directory = all.join(to.snapshots());
         ignore_missing(std::fs::rename(all.join(from.snapshots()), &directory))?;

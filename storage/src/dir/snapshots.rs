@@ -74,7 +74,7 @@ impl Snapshots for DirStore {
         }
         self.blocking("measure snapshot", move |inner| {
             let directory = inner.stored(id, Point::Snapshot(snapshot))?.directory;
-            let counted = inner.abilities.limits.as_ref().map_or(Ok(None), |limits| limits.counted(&directory));
+            let counted = inner.capabilities.limits.as_ref().map_or(Ok(None), |limits| limits.counted(&directory));
             match counted.map_err(|error| inner.failed("measure snapshot", error))? {
                 Some(counted) => Ok(counted),
                 None => inner.measure(&directory, &format!("snapshot {snapshot}")),
@@ -95,12 +95,13 @@ impl Inner {
         let all = self.base.join("snapshots");
         let directory = all.join(stamp.map_or_else(|| id.to_string(), |stamp| stamp.snapshots()));
         if let Some(arrived) = stamp.and_then(|stamp| stamp.arrived()) {
-            gather(&all.join(arrived), &directory).map_err(|error| self.failed("gather snapshots", error))?;
+            move_arrived_snapshots(&all.join(arrived), &directory)
+                .map_err(|error| self.failed("gather snapshots", error))?;
         }
         Ok(directory)
     }
 
-    /// A complete volume at that point.
+    /// Finds the directory of a complete volume or of one of its snapshots.
     pub(super) fn stored(&self, id: VolumeId, point: Point) -> Result<Stored, Error> {
         let volume = self.stamp(id)?.ok_or_else(|| Error::not_found(format!("volume {id}")))?;
         let Point::Snapshot(snapshot) = point else {
@@ -139,7 +140,7 @@ impl Inner {
         self.take_with(id, snapshot, cancellation, &mut |to| self.copy_state(id, Point::Now, to, true, &mut |_| {}))
     }
 
-    /// Takes a snapshot whose `content` is put into a new directory. That returns whether it has layers.
+    /// Takes a snapshot. `content` fills a new directory, and returns whether the result is layered.
     pub(super) fn take_with(
         &self,
         id: VolumeId,
@@ -176,11 +177,11 @@ impl Inner {
             if layered {
                 self.add_top(&temp, None, "the snapshot")?;
             } else if stamp.layered {
-                self.wrap(&temp)?;
+                self.convert_to_layers(&temp)?;
             }
             self.stamp_copy(&temp, || stamp.write(&temp))?;
-            // After the last file: the content may have more than the limit allows.
-            self.keep_limit(&self.volume(id), &temp)?;
+            // Set the limit after the last file is written, because the content may exceed it.
+            self.copy_limit(&self.volume(id), &temp)?;
             self.commit(id, cancellation, || self.exchange(&temp, id))
         });
         // `tmp` now holds the old volume, or the new one if the exchange failed.
@@ -188,8 +189,8 @@ impl Inner {
         restored.and_then(|()| self.attach(id))
     }
 
-    /// Copies a volume at some point to a new directory, without its stamp. The copy shares its layers, if there are any and
-    /// it `may_share` them; otherwise it is raw. Returns whether it has layers.
+    /// Copies a volume at some point to a new directory, without its stamp. The copy shares its layers, if there are
+    /// any and it `may_share` them; otherwise it is raw. Returns whether it has layers.
     pub(super) fn copy_state(
         &self,
         id: VolumeId,
@@ -206,12 +207,12 @@ impl Inner {
 
     /// Copies a volume's directory, as a volume or as a snapshot, without its stamp.
     pub(super) fn duplicate(&self, from: &Path, to: &Path, copied: &mut dyn FnMut(u64)) -> Result<(), Error> {
-        self.abilities.trees.copy(from, to, &STAMPS, copied).map_err(|error| self.failed("copy volume", error))
+        self.capabilities.trees.copy(from, to, &STAMPS, copied).map_err(|error| self.failed("copy volume", error))
     }
 
-    /// Has a copy and its stamp on disk.
+    /// Writes the stamp of a copy, and syncs both.
     fn stamp_copy(&self, copy: &Path, stamp: impl FnOnce() -> io::Result<()>) -> Result<(), Error> {
-        stamp().and_then(|()| self.abilities.trees.sync_copies(copy)).map_err(|error| self.failed("sync", error))
+        stamp().and_then(|()| self.capabilities.trees.sync_copies(copy)).map_err(|error| self.failed("sync", error))
     }
 
     pub(super) fn view(&self, id: VolumeId, point: Point) -> Result<TreeView, Error> {
@@ -228,8 +229,8 @@ impl Inner {
     }
 }
 
-/// Moves the snapshots that a refresh has brought to the others. Several calls may do so at once.
-fn gather(arrived: &Path, directory: &Path) -> io::Result<()> {
+/// Moves the snapshots that a refresh has added into the volume's snapshot directory. Safe to call concurrently.
+fn move_arrived_snapshots(arrived: &Path, directory: &Path) -> io::Result<()> {
     let entries = match std::fs::read_dir(arrived) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
         found => found?,

@@ -37,13 +37,13 @@ pub(super) struct VolumeStamp {
     #[serde(rename = "instance")]
     pub(super) volume: VolumeId,
     pub(super) epoch: Epoch,
-    /// Whether it has replaced another volume, whose snapshots had the usual directory.
+    /// Whether this volume has replaced another one. Its snapshot directory then has the epoch in its name.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(super) replaced: bool,
-    /// Whether a user has made it, and it is not the root of an instance.
+    /// Whether this is a storage volume, as opposed to the root volume of an instance.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(super) custom: bool,
-    /// The last refresh that has brought snapshots. They are in a directory of their own at first.
+    /// Id of the last refresh that added snapshots. They arrive in a separate directory with this id in its name.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) refresh: Option<Uuid>,
     /// Whether its disk consists of [layers](super::layers).
@@ -59,10 +59,10 @@ pub(super) struct SnapshotStamp {
     pub(super) snapshot: SnapshotId,
     /// Higher than the number of each earlier snapshot.
     pub(super) number: u64,
-    /// Name of its state, if another snapshot was the first to hold that.
+    /// Guid of the snapshot's state, if it differs from the snapshot's id because the state was copied.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) guid: Option<Guid>,
-    /// The second since 1970 in which it was begun.
+    /// When the snapshot was started, in seconds since the Unix epoch.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) begun: Option<i64>,
     /// Whether its disk consists of [layers](super::layers).
@@ -79,7 +79,7 @@ impl SnapshotStamp {
         ignore_unreadable(read(&directory.join(SNAPSHOT)))
     }
 
-    /// Writes and syncs it.
+    /// Writes and syncs the stamp.
     pub(super) fn write(&self, directory: &Path) -> io::Result<()> {
         write(&directory.join(SNAPSHOT), self)
     }
@@ -92,7 +92,7 @@ impl SnapshotStamp {
 
 impl PoolStamp {
     /// Whether this is the name of a stamp, maybe of one that is being written.
-    pub(super) fn is_named(name: &OsStr) -> bool {
+    pub(super) fn is_stamp_file(name: &OsStr) -> bool {
         name == POOL || name == NEW_POOL
     }
 
@@ -107,7 +107,7 @@ impl PoolStamp {
 
     pub(super) fn write(&self, base: &Path) -> io::Result<()> {
         let temp = base.join(NEW_POOL);
-        // Left by an agent that was killed.
+        // An agent that was killed may have left the temporary file.
         ignore_missing(fs::remove_file(&temp))?;
         write(&temp, self)?;
         fs::rename(temp, Self::path(base))?;
@@ -123,14 +123,14 @@ impl PoolStamp {
     }
 }
 
-/// Locks a file of a pool, together with others that use the pool, until the file is closed.
+/// Takes a shared lock on a pool's lock file, which is held until the returned file is closed.
 pub(super) fn lock(file: &Path) -> io::Result<File> {
     let file = File::open(file)?;
     flock(&file, FlockOperation::NonBlockingLockShared)?;
     Ok(file)
 }
 
-/// Whether somebody uses the pool that this file belongs to.
+/// Whether any process holds the lock on a pool's lock file.
 pub(super) fn is_locked(file: &Path) -> io::Result<bool> {
     // Network file systems only lock files that can be written, and kernels may refuse to write to a mounted device.
     let is_file = fs::metadata(file)?.is_file();
@@ -153,7 +153,7 @@ impl VolumeStamp {
         if self.replaced { format!("{}.{}", self.volume, self.epoch) } else { self.volume.to_string() }
     }
 
-    /// Name of the directory in which the last refresh has brought its snapshots.
+    /// Name of the directory in which the snapshots of the last refresh arrived.
     pub(super) fn arrived(&self) -> Option<String> {
         self.refresh.map(|refresh| format!("{}.{refresh}", self.volume))
     }
@@ -168,7 +168,7 @@ impl VolumeStamp {
         ignore_unreadable(read(&volume.join(VOLUME)))
     }
 
-    /// Writes and syncs it.
+    /// Writes and syncs the stamp.
     pub(super) fn write(&self, volume: &Path) -> io::Result<()> {
         write(&volume.join(VOLUME), self)
     }
@@ -198,7 +198,7 @@ fn read<T: DeserializeOwned>(path: &Path) -> io::Result<Option<T>> {
 
 fn write<T: Serialize>(path: &Path, value: &T) -> io::Result<()> {
     let mut file = match File::create_new(path) {
-        // Content from outside may have a link or a device of this name.
+        // Untrusted content may contain a link or a device of this name, so never write through it.
         Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {
             fs::remove_file(path)?;
             File::create_new(path)?

@@ -23,11 +23,10 @@ impl DirStore {
     pub(super) fn open(pool: PoolName, base: &Base, host: StorageHost) -> Result<Self, Error> {
         let StorageHost { state_dir, runner, engine, .. } = host;
         let failed = |error| Error::io(format!("pool {pool}"), "open", error);
-        let abilities = (base.find)(&base.path).map_err(failed)?;
+        let capabilities = (base.find)(&base.path).map_err(failed)?;
         let idmap_mounts = filesystem::idmap_mounts(&base.path).map_err(failed)?;
         let device = |path: &Path| rustix::fs::stat(path).map(|found| found.st_dev);
         let is_on_state_disk = device(&base.path).is_ok_and(|own| device(&state_dir) == Ok(own));
-        let (temps, unused, chain_locks) = Default::default();
         let inner = Inner {
             pool,
             base: base.path.clone(),
@@ -36,11 +35,11 @@ impl DirStore {
             device: device(&base.path).ok(),
             runner,
             engine,
-            chain_locks,
-            temps,
-            unused,
+            chain_locks: Default::default(),
+            temps: Default::default(),
+            unused: Default::default(),
             regular_drafts: Default::default(),
-            abilities,
+            capabilities,
         };
         for left in inner.names("tmp")? {
             inner.remove_temp(&inner.base.join("tmp").join(left));
@@ -49,7 +48,7 @@ impl DirStore {
         inner.recover_exchanges()?;
         match inner.finish_renames() {
             Ok(()) => inner.sweep_snapshots(None)?,
-            // The snapshots of that volume look like leftovers.
+            // Skip the sweep, which would mistake the snapshots of that volume for leftovers.
             Err(error) => tracing::warn!(pool = %inner.pool, %error, "cannot complete the rename of a volume"),
         }
         let lock = stamp::lock(&base.lock()).ok().map(Arc::new);
@@ -108,7 +107,7 @@ impl Volumes for DirStore {
     }
 
     fn limits_files(&self) -> bool {
-        self.inner.abilities.limits.is_some()
+        self.inner.capabilities.limits.is_some()
     }
 
     async fn resize(&self, id: VolumeId, size: Option<u64>, _: Accounting) -> Result<(), Error> {
@@ -149,7 +148,7 @@ impl Volumes for DirStore {
         self.blocking("measure pool", |inner| {
             inner.regular_drafts.expire();
             inner.remove_unused();
-            let space = inner.abilities.trees.space(&inner.base).map_err(|error| inner.failed("measure", error))?;
+            let space = inner.capabilities.trees.space(&inner.base).map_err(|error| inner.failed("measure", error))?;
             inner.adjust_limits();
             Ok(space)
         })
@@ -168,7 +167,7 @@ impl Volumes for DirStore {
         self.blocking("inspect file system", |inner| {
             let readonly = filesystem::is_readonly(&inner.base).map_err(|error| inner.failed("look at", error))?;
             let readonly = readonly.then(|| "its file system is read-only".to_owned());
-            Ok(readonly.or_else(|| crate::btrfs::kernel::devices::fault(&inner.base)))
+            Ok(readonly.or_else(|| crate::btrfs_kernel::devices::fault(&inner.base)))
         })
         .await
     }
@@ -203,7 +202,7 @@ impl Inner {
     pub(super) fn stamp(&self, id: VolumeId) -> Result<Option<VolumeStamp>, Error> {
         let stamp = VolumeStamp::read(&self.volume(id)).map_err(|error| self.failed("read stamp", error))?;
         if stamp.is_none() {
-            // A volume is not lost because the disk of its pool is gone for a while.
+            // Do not report the volume as missing if the pool's disk is only unmounted.
             self.check_pool()?;
         }
         Ok(stamp.filter(|stamp| stamp.volume == id))
@@ -248,8 +247,8 @@ impl Inner {
         self.volume(id).try_exists().map_err(|error| self.failed("find volume", error))
     }
 
-    /// Removes a volume, complete or not. Its snapshots go first: the call is repeated as long as the volume exists. They may
-    /// also be there without it, if they were put into place and the volume could not be.
+    /// Removes a volume, complete or not. Snapshots are removed first, because the call is retried only while the
+    /// volume exists. Snapshots can also exist without a volume, if installing the volume failed.
     pub(super) fn remove(&self, id: VolumeId) -> Result<(), Error> {
         self.finish_rename(id)?;
         self.regular_drafts.forget(id);
@@ -257,7 +256,7 @@ impl Inner {
         for name in self.names("snapshots")?.into_iter().filter(|name| owner(name) == Some(id)) {
             self.discard(&self.base.join("snapshots").join(name), "remove snapshots")?;
         }
-        // Once the files are gone, a limit that is left means nothing.
+        // A failure is harmless: the limit has no effect once the files are removed.
         let _ = self.remove_limit(&self.volume(id));
         self.discard(&self.volume(id), "remove volume")
     }
@@ -275,25 +274,25 @@ impl Inner {
         let temp = self.temp_path();
         let made = self.fill(&temp, volume, image).and_then(|()| {
             stamp.write(&temp).map_err(|error| self.failed("stamp volume", error))?;
-            // After the last file, as the content may leave no space for it.
-            self.fit_files(&temp, volume)?;
+            // Set the limit after the stamp is written, as the content may leave no space for it.
+            self.limit_new_volume(&temp, volume)?;
             if stamp.replaced {
-                // It must be on disk before the old volume goes.
+                // The new volume must be durable before the old one is removed.
                 filesystem::sync(&temp).map_err(|error| self.failed("sync", error))?;
             }
             self.commit(volume.id, cancellation, || self.put(&temp, stamp.volume))
         });
         if made.is_err() || stamp.replaced {
-            // It holds what is left of a failure, or the volume that was replaced.
+            // `temp` holds the incomplete volume, or the volume that was replaced.
             self.remove_temp(&temp);
         }
         made?;
-        self.part_with_snapshots(&stamp);
+        self.remove_replaced_snapshots(&stamp);
         self.attach(volume.id)
     }
 
     fn fill(&self, temp: &Path, volume: &NewVolume, image: Option<&Fingerprint>) -> Result<(), Error> {
-        let trees = &self.abilities.trees;
+        let trees = &self.capabilities.trees;
         let failed = |error| self.failed("fill volume", error);
         let Some(fp) = image else {
             trees.make(temp).and_then(|()| make_empty(temp, volume)).map_err(failed)?;
@@ -301,7 +300,7 @@ impl Inner {
                 return Ok(());
             }
             disk::fit(temp, volume.content, volume.size, disk::DEFAULT_SIZE, &self.place())?;
-            return if volume.layered { self.wrap(temp) } else { Ok(()) };
+            return if volume.layered { self.convert_to_layers(temp) } else { Ok(()) };
         };
         let missing = || Error::not_found(format!("image {fp} in {}", self.place()));
         if volume.layered {
@@ -321,14 +320,14 @@ impl Inner {
     /// Bytes that a volume holds, with those that it shares with others.
     fn referenced(&self, id: VolumeId) -> Result<u64, Error> {
         let directory = self.volume(id);
-        let counted = self.abilities.limits.as_ref().map_or(Ok(None), |limits| limits.counted(&directory));
+        let counted = self.capabilities.limits.as_ref().map_or(Ok(None), |limits| limits.counted(&directory));
         let used = counted.and_then(|counted| counted.map_or_else(|| allocated(&directory), Ok));
         used.map_err(|error| self.failed("measure volume", error))
     }
 
     /// Bytes that a tree takes beyond those it shares with others. `what` names it in errors.
     pub(super) fn measure(&self, directory: &Path, what: &str) -> Result<u64, Error> {
-        let used = self.abilities.trees.used(directory).map_err(|error| self.failed("measure volume", error))?;
+        let used = self.capabilities.trees.used(directory).map_err(|error| self.failed("measure volume", error))?;
         used.ok_or_else(|| {
             Error::unsupported(what, "its usage is not tracked: no volume in the pool has had a size yet")
         })
@@ -353,6 +352,6 @@ pub fn make_empty(directory: &Path, volume: &NewVolume) -> io::Result<()> {
     let Initial { uid, gid, mode } = volume.initial;
     std::fs::DirBuilder::new().recursive(true).mode(0o700).create(&root)?;
     std::os::unix::fs::chown(&root, Some(uid), Some(gid))?;
-    // The last: a change of the owner can clear bits.
+    // Set the mode last, because changing the owner can clear mode bits.
     std::fs::set_permissions(&root, std::os::unix::fs::PermissionsExt::from_mode(mode))
 }

@@ -69,8 +69,8 @@ impl Streams for DirStore {
 }
 
 impl Inner {
-    /// Copies the selected snapshots to a new volume, whose `content` is put into a new directory. That returns whether it
-    /// has layers.
+    /// Creates a volume with copies of the selected snapshots. `content` fills the new volume's directory, and returns
+    /// whether the result is layered.
     pub(super) fn copy_with(
         &self,
         from: VolumeId,

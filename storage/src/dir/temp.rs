@@ -100,7 +100,7 @@ impl Inner {
 
     /// Best effort: leftovers are logged, and tried again when the pool is opened next.
     pub(super) fn remove_temp(&self, temp: &Path) {
-        if let Err(error) = self.abilities.trees.remove(temp) {
+        if let Err(error) = self.capabilities.trees.remove(temp) {
             tracing::warn!(pool = %self.pool, path = %temp.display(), %error, "temporary directory not removed");
         }
     }

@@ -1,5 +1,5 @@
-//! How the pool keeps whole trees: volumes, snapshots and images, each in a directory of its own. In plain directories they are
-//! copied and removed file by file; some file systems can do that at once.
+//! Operations on whole trees: volumes, snapshots and images, each in a directory of its own. Plain directories are
+//! copied and removed file by file; some file systems can do that atomically.
 
 use std::collections::HashSet;
 use std::fmt::Debug;
@@ -15,9 +15,9 @@ use crate::{Space, copy, filesystem};
 
 /// Abilities of the file system that holds a pool.
 #[derive(Debug)]
-pub(crate) struct Abilities {
+pub(crate) struct Capabilities {
     pub(crate) trees: Arc<dyn Trees>,
-    /// None if it cannot limit files.
+    /// `None` if the file system does not support size limits.
     pub(crate) limits: Option<Arc<dyn Limits>>,
 }
 
@@ -26,14 +26,14 @@ pub(crate) trait Trees: Debug + Send + Sync {
     /// Makes an empty tree, closed to all but root.
     fn make(&self, path: &Path) -> io::Result<()>;
 
-    /// Makes a copy of a tree, without the files that `exclude` names in its top directory. `copied` is called with the size
-    /// of each file whose data is copied.
+    /// Makes a copy of a tree, without the files that `exclude` names in its top directory. `copied` is called with the
+    /// size of each file whose data is copied.
     fn copy(&self, from: &Path, to: &Path, exclude: &[&str], copied: &mut dyn FnMut(u64)) -> io::Result<()>;
 
-    /// Whether a copy shows one moment of a tree that changes.
+    /// Whether copies are atomic, and so consistent even if the tree changes concurrently.
     fn copies_at_once(&self) -> bool;
 
-    /// Has the copies in a directory on disk, if they are not there already.
+    /// Makes the copies in a directory durable.
     fn sync_copies(&self, directory: &Path) -> io::Result<()>;
 
     /// Removes a tree, or a directory of ours with all trees in it. A missing one is a success.
@@ -67,9 +67,9 @@ pub(super) fn allocated(path: &Path) -> io::Result<u64> {
 pub(super) struct PlainDirectories;
 
 impl PlainDirectories {
-    pub(super) fn find(base: &Path) -> io::Result<Abilities> {
+    pub(super) fn find(base: &Path) -> io::Result<Capabilities> {
         let limits = Projects::find(base)?.map(|projects| Arc::new(projects) as Arc<dyn Limits>);
-        Ok(Abilities { trees: Arc::new(PlainDirectories), limits })
+        Ok(Capabilities { trees: Arc::new(PlainDirectories), limits })
     }
 }
 
@@ -79,7 +79,7 @@ impl Trees for PlainDirectories {
     }
 
     fn copy(&self, from: &Path, to: &Path, exclude: &[&str], copied: &mut dyn FnMut(u64)) -> io::Result<()> {
-        // Nothing is made if there is nothing to copy.
+        // Fail before creating the target if the source is missing.
         std::fs::symlink_metadata(from)?;
         make_directory(to, 0o700)?;
         copy::volume(from, to, exclude, copied)

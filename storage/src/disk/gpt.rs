@@ -89,7 +89,7 @@ pub(super) fn extend(disk: &File, size: u64) -> io::Result<()> {
     if crc32fast::hash(&table) != header.u32_at(TABLE_CHECKSUM) {
         return Ok(());
     }
-    // The new backup first: the old header is valid until the new one replaces it.
+    // Write the new backup first: the old header is valid until the new one replaces it.
     let second = header.clone().with(&[(OWN_LBA, last), (BACKUP_LBA, 1), (LAST_USABLE, to - 1), (TABLE_LBA, to)]);
     disk.write_all_at(&table, to * SECTOR)?;
     disk.write_all_at(&second.0, last * SECTOR)?;

@@ -24,7 +24,7 @@ pub(super) struct FakeBuild {
 }
 
 impl FakeBuild {
-    /// A volume with a present state to be made.
+    /// Starts a build. The caller must create the current state.
     pub(super) fn new(store: &FakeStore, to: &NewVolume, refreshes: bool) -> Self {
         let directory = store.base.join("builds").join(Uuid::new_v4().to_string());
         FakeBuild { store: store.clone(), to: *to, refreshes, directory, snapshots: Vec::new() }
@@ -46,7 +46,7 @@ impl FakeBuild {
     }
 
     /// Adds a snapshot with the content of a directory.
-    pub(super) fn add(&mut self, content: &Path, (id, guid): (SnapshotId, Guid)) -> Result<(), Error> {
+    pub(super) fn add(&mut self, content: &Path, id: SnapshotId, guid: Guid) -> Result<(), Error> {
         duplicate(content, &self.snapshot_directory(id))?;
         self.snapshots.push((id, guid));
         Ok(())
@@ -110,7 +110,7 @@ impl Build for FakeBuild {
             return Err(Error::invalid(format!("snapshot {id}"), "exists already"));
         }
         disk::check(&self.present(), self.to.content, ORIGIN)?;
-        self.add(&self.present(), (id, guid))
+        self.add(&self.present(), id, guid)
     }
 
     async fn finish(self: Box<Self>) -> Result<Attached, Error> {

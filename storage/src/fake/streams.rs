@@ -25,7 +25,7 @@ impl Streams for FakeStore {
         for (old, new) in &selection.snapshots {
             let directory = self.directory_at(&state, from, Point::Snapshot(*old))?;
             let guid = self.guid(&state, from, *old)?;
-            build.add(&directory, (*new, guid))?;
+            build.add(&directory, *new, guid)?;
         }
         duplicate(&self.directory_at(&state, from, selection.point)?, &build.present())?;
         build.install(&mut state)

@@ -43,7 +43,7 @@ pub struct Entry {
 }
 
 impl Entry {
-    /// A member of ours.
+    /// Creates an entry that is owned by root, with mode 0644.
     pub fn new(path: Vec<u8>, kind: Kind) -> Self {
         let link = Vec::new();
         let xattrs = Vec::new();
@@ -51,8 +51,8 @@ impl Entry {
     }
 }
 
-/// Extents of a file's data, as start and end, and the length of the file. Only the end of the file may lie within a block
-/// of 512 bytes, as on all file systems: GNU tar looks for each extent at the beginning of one.
+/// Extents of a file's data, as start and end, and the length of the file. Extents must be aligned to 512 bytes, except
+/// at the end of the file, because GNU tar expects each extent to begin a block.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Layout {
     pub(crate) runs: Vec<(u64, u64)>,
@@ -68,8 +68,8 @@ impl Layout {
         self.stored() != self.size
     }
 
-    /// The sparse map in front of the data, in whole blocks. GNU tar makes a file only as long as its last extent says, so
-    /// a hole at the end needs an empty one behind it.
+    /// The sparse map in front of the data, in whole blocks. GNU tar makes a file only as long as its last extent says,
+    /// so a hole at the end needs an empty one behind it.
     fn map(&self) -> Vec<u8> {
         let end = self.runs.last().map_or(0, |(_, end)| *end);
         let behind = (end < self.size).then_some((self.size, self.size));
@@ -95,7 +95,7 @@ impl<W: Write> Archive<W> {
         Archive { out }
     }
 
-    /// A member without data.
+    /// Writes a member without data.
     pub fn bare(&mut self, entry: &Entry) -> io::Result<()> {
         self.head(entry, Vec::new(), &entry.path, 0)
     }
@@ -126,7 +126,7 @@ impl<W: Write> Archive<W> {
         self.pad(stored)
     }
 
-    /// The end mark.
+    /// Writes the end mark.
     pub fn finish(mut self) -> io::Result<W> {
         self.out.write_all(&[0; 2 * BLOCK])?;
         Ok(self.out)
@@ -150,7 +150,7 @@ impl<W: Write> Archive<W> {
         }
         match entry.modified {
             (seconds, 0) if u64::try_from(seconds).is_ok_and(|seconds| seconds <= MAX_SIZE) => {}
-            // A fraction counts away from zero.
+            // In a negative pax time, the fraction counts away from zero.
             (seconds @ ..0, nanos @ 1..) => {
                 add("mtime", format!("-{}.{:09}", -(seconds + 1), 1_000_000_000_u32.saturating_sub(nanos)).into_bytes())
             }
@@ -197,7 +197,7 @@ fn header(entry: &Entry, path: &[u8], kind: u8, size: u64) -> io::Result<Header>
     Ok(header)
 }
 
-/// The name of an extended attribute in a key, which would end at `=`. These are the escapes of GNU tar.
+/// Escapes the name of an extended attribute for a pax key, which would end at `=`. Uses the escapes of GNU tar.
 fn escaped(name: &[u8]) -> Vec<u8> {
     let parts = name.chunks(1).map(|byte| match byte {
         b"=" => &b"%3D"[..],

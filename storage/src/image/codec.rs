@@ -53,7 +53,7 @@ pub fn classify(head: &[u8]) -> Result<Format, &'static str> {
         [4, 0x22, 0x4d, 0x18, ..] => Ok(Format::Tar(Compression::Lz4)),
         [2, 0x21, 0x4c, 0x18, ..] => Err("uses the legacy lz4 format, which is not supported: use gzip, xz or zstd"),
         _ if is_tar(head) => Ok(Format::Tar(Compression::Plain)),
-        // No magic number: the usual parameters, and the low bytes of a window of whole pages.
+        // LZMA has no magic number, so match the usual properties byte and the low bytes of the dictionary size.
         [0x5d, 0, 0, ..] => Ok(Format::Tar(Compression::Lzma)),
         [] => Err("is empty"),
         _ => Err("is neither a tarball (plain, gzip, bzip2, xz, lzma, zstd, lz4) nor a squashfs nor a qcow2 disk"),
@@ -84,7 +84,7 @@ pub(crate) fn open_tarball(path: &Path, seen: impl Fn(u64) + Send + 'static) -> 
     decoder(compression, input).map_err(failed)
 }
 
-/// Decompresses a stream. What the decoder needs of memory is bounded.
+/// Decompresses a stream, with a limit on the decoder's memory.
 pub fn decoder(compression: Compression, input: impl BufRead + Send + 'static) -> io::Result<Box<dyn Read + Send>> {
     Ok(match compression {
         Compression::Plain => Box::new(input),

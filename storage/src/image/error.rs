@@ -3,7 +3,7 @@
 use crate::Error;
 use std::io;
 
-/// What the archives are called in errors.
+/// The subject of errors about image archives.
 pub(super) const IMAGE: &str = "image";
 
 pub(super) fn refused(refusal: super::rules::Refusal) -> Error {
@@ -19,7 +19,7 @@ pub(super) fn refused(refusal: super::rules::Refusal) -> Error {
     }
 }
 
-/// An error while reading an archive: the archive is at fault, unless the system reports an error. `what` it is.
+/// Classifies an error from reading the archive named `what`. The archive is at fault, unless it is a system error.
 pub fn broken(what: &str, error: &io::Error) -> Error {
     match error.raw_os_error() {
         Some(code) => Error::io(what, "read archive", io::Error::from_raw_os_error(code)),

@@ -1,5 +1,5 @@
-//! Decompresses gzip as the program does: any number of members, then any number of zeros. `bsdtar` writes those to a pipe, to
-//! fill its last block.
+//! Decompresses gzip like the `gzip` program: any number of members, then any number of zeros. `bsdtar` pads its last
+//! block with zeros when it writes to a pipe.
 
 use std::io::{self, BufRead, Read};
 
@@ -24,13 +24,14 @@ impl<R: BufRead> Read for GzipReader<R> {
                 return Ok(length);
             }
             let has_more = skip_zeros(member.get_mut())?;
-            self.member = self.member.take().filter(|_| has_more).map(|ended| GzDecoder::new(ended.into_inner()));
+            self.member =
+                if has_more { self.member.take().map(|ended| GzDecoder::new(ended.into_inner())) } else { None };
         }
         Ok(0)
     }
 }
 
-/// Returns whether anything follows them.
+/// Skips zero bytes, and returns whether more input follows.
 fn skip_zeros(input: &mut impl BufRead) -> io::Result<bool> {
     loop {
         let buffered = input.fill_buf()?;

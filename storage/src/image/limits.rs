@@ -7,8 +7,8 @@ pub struct Limits {
     pub bytes: u64,
     /// Unpacked bytes per compressed byte, once `ratio_floor` is exceeded.
     pub ratio: u64,
-    /// Unpacked bytes up to which the ratio is not checked: a small image may hold a swap file or an empty database, whose
-    /// zeros compress a thousandfold.
+    /// Unpacked bytes up to which the ratio is not checked: a small image may hold a swap file or an empty database,
+    /// whose zeros compress a thousandfold.
     pub ratio_floor: u64,
     /// Number of entries.
     pub entries: u64,

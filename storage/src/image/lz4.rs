@@ -9,7 +9,7 @@ pub(super) struct Lz4Reader<R: Read> {
     in_frame: bool,
 }
 
-/// The decoder takes the end of its input before a block for the end of the frame, so this reports it as an error.
+/// Reports end of input as an error, because the decoder would take it for the end of the frame at a block boundary.
 struct Input<R>(R);
 
 impl<R: Read> Read for Input<R> {

@@ -19,22 +19,22 @@ use crate::properties::Properties;
 use crate::shift::Unshift;
 use crate::{Error, Progress};
 
-/// Most extents of a file that readers accept; of a file with more, the smallest holes are stored as zeros.
+/// Maximum number of extents per file that readers accept. Beyond that, the smallest holes are stored as zeros.
 pub(super) const MAX_RUNS: usize = 4096;
 
-/// How much of a tree an archive has.
+/// Selects which parts of a tree an archive includes.
 #[derive(Debug, Clone, Copy)]
 pub struct Fidelity {
-    /// Whether device nodes are part of it.
+    /// Whether device nodes are included.
     pub devices: bool,
-    /// Whether an extended attribute is.
+    /// Returns whether the extended attribute with this name is included.
     pub xattr: fn(&[u8]) -> bool,
-    /// Whether `chattr` flags and Btrfs subvolumes are.
+    /// Whether `chattr` flags and Btrfs subvolumes are included.
     pub properties: bool,
 }
 
 impl Fidelity {
-    /// What makes sense in any guest.
+    /// Includes only what is valid in any guest.
     pub const IMAGE: Self = Fidelity { devices: false, xattr: is_guest_xattr, properties: false };
 }
 
@@ -150,7 +150,7 @@ pub fn sparse(file: &File, size: u64) -> io::Result<Layout> {
 /// Joins runs over the smallest holes until `most` are left.
 pub(super) fn merged(runs: Vec<(u64, u64)>, most: usize) -> Vec<(u64, u64)> {
     let Some(surplus) = runs.len().checked_sub(most).filter(|surplus| *surplus > 0) else { return runs };
-    // Each hole by the run that follows it.
+    // Each hole is identified by the index of the run that follows it.
     let mut holes: Vec<usize> = (1..runs.len()).collect();
     holes.sort_by_key(|after| runs[*after].0 - runs[after - 1].1);
     let mut firsts = holes.split_off(surplus);
@@ -173,8 +173,8 @@ fn copy(file: &File, mut at: u64, end: u64, out: &mut dyn Write) -> io::Result<(
     Ok(())
 }
 
-/// Whether an error says that this pool or host cannot have an extended attribute. SELinux refuses labels that its policy
-/// does not know.
+/// Whether an error says that this pool or host cannot have an extended attribute. SELinux refuses labels that its
+/// policy does not know.
 pub(crate) fn is_unsupported_xattr(name: &[u8], error: &io::Error) -> bool {
     match Errno::from_io_error(error) {
         Some(Errno::OPNOTSUPP) => true,
@@ -183,7 +183,7 @@ pub(crate) fn is_unsupported_xattr(name: &[u8], error: &io::Error) -> bool {
     }
 }
 
-/// What a pool may be unable to store of a file.
+/// File metadata that a pool may be unable to store.
 #[derive(Debug, Clone, Copy)]
 pub(crate) enum Loss<'a> {
     /// The extended attribute of this name.

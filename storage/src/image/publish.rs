@@ -28,7 +28,7 @@ use crate::confined::Tree;
 use crate::shift::Unshift;
 use crate::{Error, Progress, TreeView, disk_of};
 
-/// Larger metadata is not from an image of ours, and is ignored.
+/// A larger metadata file cannot come from an imported image, and is ignored.
 const MAX_METADATA: u64 = 1 << 20;
 
 /// Description of an image to be made.
@@ -70,7 +70,7 @@ impl ImageStore {
         let pack = spawn_blocking("pack image", move || pack(&view, disk.as_ref(), &publication, &progress, chunks));
         let store = async {
             while let Some(chunk) = made.recv().await {
-                // The packer would wait forever for space in the channel.
+                // Close the channel on failure, or the packer would wait forever for space in it.
                 import.write(&chunk).await.inspect_err(|_| made.close())?;
             }
             Ok::<_, Error>(())
@@ -121,7 +121,7 @@ fn plain(path: &str, publication: &Publication) -> Entry {
 /// What a new image keeps of the metadata of the volume's image.
 #[derive(Default, Deserialize)]
 #[serde(default)]
-struct Kept {
+struct InheritedMetadata {
     properties: Option<Texts>,
     templates: Option<BTreeMap<String, Template>>,
 }
@@ -147,7 +147,7 @@ fn metadata(volume: &Tree, publication: &Publication) -> io::Result<Vec<u8>> {
         Err(error) => return Err(error),
     };
     // Invalid or missing metadata has nothing to keep.
-    let old: Kept = super::metadata::from_yaml(&old).unwrap_or_default();
+    let old: InheritedMetadata = super::metadata::from_yaml(&old).unwrap_or_default();
     let mut new = json!({
         "architecture": publication.architecture,
         "creation_date": publication.created_at.secs(),

@@ -29,7 +29,7 @@ const MEASURE_DEADLINE: Duration = Duration::from_secs(120);
 const UNPACK_DEADLINE: Duration = Duration::from_secs(3600);
 const PACK_DEADLINE: Duration = Duration::from_secs(4 * 3600);
 /// Address space in bytes.
-const MEMORY: u64 = 4 << 30;
+const MEMORY_LIMIT: u64 = 4 << 30;
 
 /// Incompatible features: a reader that does not know them must not open the file.
 const DIRTY: u64 = 1 << 0;
@@ -48,16 +48,16 @@ pub(super) struct Header {
 impl Header {
     /// Checks the first bytes of a file of `length` bytes.
     pub(super) fn read(bytes: &[u8], length: u64) -> Result<Self, &'static str> {
-        let small = |at: usize| bytes.get(at..).and_then(|rest| rest.first_chunk()).map(|b| u32::from_be_bytes(*b));
-        let number = |at: usize| bytes.get(at..).and_then(|rest| rest.first_chunk()).map(|b| u64::from_be_bytes(*b));
+        let read_u32 = |at: usize| bytes.get(at..).and_then(|rest| rest.first_chunk()).map(|b| u32::from_be_bytes(*b));
+        let read_u64 = |at: usize| bytes.get(at..).and_then(|rest| rest.first_chunk()).map(|b| u64::from_be_bytes(*b));
         let (Some(version), Some(backing), Some(size), Some(encryption), Some(features)) =
-            (small(4), number(8), number(24), small(32), number(72))
+            (read_u32(4), read_u64(8), read_u64(24), read_u32(32), read_u64(72))
         else {
             return Err("is cut off");
         };
-        // Everything beyond the end of a file reads as zeros, so the program would take a missing table for an empty
-        // disk.
-        let table = number(40).zip(small(36)).and_then(|(at, entries)| at.checked_add(u64::from(entries) * 8));
+        // Check that the L1 table is within the file. Data beyond the end reads as zeros, so `qemu-img` would treat a
+        // truncated file as an empty disk.
+        let table = read_u64(40).zip(read_u32(36)).and_then(|(at, entries)| at.checked_add(u64::from(entries) * 8));
         // The header of version 2 ends before the features.
         let features = if version == 2 { 0 } else { features };
         if !bytes.starts_with(b"QFI\xfb") {
@@ -109,21 +109,22 @@ pub(super) fn refused(why: &'static str) -> Error {
 /// Unpacks a disk into the new file `target`; zeros become holes.
 pub(super) async fn unpack(
     runner: &dyn CommandRunner,
-    (source, target): (&Path, &Path),
+    source: &Path,
+    target: &Path,
     mut rules: Rules,
 ) -> Result<(), Error> {
     let path = source.to_owned();
     let header = spawn_blocking("read disk", move || check(&path)).await??;
     let measured = match runner.run(measure(source)).await {
         Ok(measured) => measured,
-        Err(error) => return Err(fault_of(source, "measure disk", error).await),
+        Err(error) => return Err(classify_failure(source, "measure disk", error).await),
     };
     let measured: Measured = serde_json::from_slice(&measured.stdout)
         .map_err(|error| Error::io("image", "measure disk", io::Error::from(error)))?;
     rules.count(measured.required).map_err(error::refused)?;
     match runner.run(convert(source, target, header.size)).await {
         Ok(_) => Ok(()),
-        Err(error) => Err(fault_of(source, "unpack disk", error).await),
+        Err(error) => Err(classify_failure(source, "unpack disk", error).await),
     }
 }
 
@@ -156,14 +157,18 @@ fn convert(source: &Path, target: &Path, size: u64) -> Invocation {
         .args([source.to_string_lossy(), target.to_string_lossy()])
 }
 
-/// The program, with limits for processor time, memory and the length of its output.
+/// Runs `qemu-img` with limits for processor time, memory and the length of its output.
 fn limited(deadline: Duration, length: u64) -> Invocation {
     let length = if length == u64::MAX { "unlimited".to_owned() } else { length.to_string() };
     let seconds = deadline.as_secs();
     // At the soft limit the program gets a signal that identifies the cause. If both limits were equal it would be
     // killed, as if out of memory.
     Invocation::new("prlimit")
-        .args([format!("--cpu={seconds}:{}", seconds + 10), format!("--as={MEMORY}"), format!("--fsize={length}")])
+        .args([
+            format!("--cpu={seconds}:{}", seconds + 10),
+            format!("--as={MEMORY_LIMIT}"),
+            format!("--fsize={length}"),
+        ])
         .arg(PROGRAM)
         .deadline(deadline)
 }
@@ -171,25 +176,25 @@ fn limited(deadline: Duration, length: u64) -> Invocation {
 /// Exit code of `prlimit` if it does not find the program.
 const NOT_FOUND: i32 = 127;
 
-/// The image is at fault if the program rejected it, crashed, or reached a limit. Anything else is a problem of the
-/// host, and may pass: a full or broken disk, too little memory, somebody who killed the program.
-async fn fault_of(source: &Path, step: &str, error: ExecError) -> Error {
-    let (refused, said) = match &error {
+/// Classifies a failure of `qemu-img`. The image is at fault if the program rejected it, crashed, or reached a limit.
+/// Anything else is a possibly transient host problem: a full or broken disk, too little memory, or an external kill.
+async fn classify_failure(source: &Path, step: &str, error: ExecError) -> Error {
+    let (refused, reason) = match &error {
         ExecError::Failed { status, .. } if status.code() == Some(NOT_FOUND) => {
             return Error::unsupported("image", format!("program {PROGRAM} is not installed"));
         }
         ExecError::Failed { status, stderr, .. } => {
             let ended = [Signal::KILL, Signal::TERM].map(Signal::as_raw);
             let by_itself = status.signal().is_none_or(|signal| !ended.contains(&signal));
-            (by_itself && !says_unwritten(stderr), format!("{step}: {status} {}", stderr.trim()))
+            (by_itself && !is_write_error(stderr), format!("{step}: {status} {}", stderr.trim()))
         }
         ExecError::NotFound { .. } | ExecError::Spawn { .. } | ExecError::Deadline { .. } | ExecError::Io { .. } => {
             (false, String::new())
         }
     };
     match Error::exec("image", step, error) {
-        Error::Host { .. } if refused => match reread(source).await {
-            Ok(()) => Error::invalid("image refused", said),
+        Error::Host { .. } if refused => match check_readable(source).await {
+            Ok(()) => Error::invalid("image refused", reason),
             Err(error) => error,
         },
         other => other,
@@ -197,13 +202,12 @@ async fn fault_of(source: &Path, step: &str, error: ExecError) -> Error {
 }
 
 /// Whether the program could not write the target because of a broken disk.
-fn says_unwritten(stderr: &str) -> bool {
+fn is_write_error(stderr: &str) -> bool {
     stderr.lines().any(|line| line.contains("error while writing") && line.contains("Input/output error"))
 }
 
-/// The program reports data that it cannot unpack the same way as a file that the host cannot read: only reading the
-/// file distinguishes them.
-async fn reread(source: &Path) -> Result<(), Error> {
+/// Reads the whole file to detect I/O errors. `qemu-img` reports corrupt data and host read errors in the same way.
+async fn check_readable(source: &Path) -> Result<(), Error> {
     let path = source.to_owned();
     let read = spawn_blocking("read disk", move || io::copy(&mut File::open(path)?, &mut io::sink())).await?;
     read.map(drop).map_err(|error| Error::io(source.display().to_string(), "read disk", error))
@@ -257,7 +261,7 @@ mod tests {
             let args = Vec::new();
             let status = ExitStatus::from_raw(status);
             let error = ExecError::Failed { program, args, status, stderr: stderr.into() };
-            fault_of(file.path(), "unpack disk", error).await.kind()
+            classify_failure(file.path(), "unpack disk", error).await.kind()
         };
         let failed = 1 << 8;
         assert_eq!(fault(failed, "error while reading at byte 0: Input/output error").await, ErrorKind::Invalid);

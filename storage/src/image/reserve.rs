@@ -1,5 +1,5 @@
-//! Space that stays free on the disk of the state directory, which also holds the Raft log and the runtime files of guests.
-//! Images leave the same in every pool.
+//! Space that stays free on the disk of the state directory, which also holds the Raft log and the runtime files of
+//! guests. Unpacking an image leaves the same reserve in every pool.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -10,13 +10,13 @@ use basalt_runtime::spawn_blocking;
 use crate::{Error, Space};
 
 /// The reserve is a tenth of the disk, up to this many bytes.
-const LARGEST: u64 = 1 << 30;
+const MAX_RESERVE: u64 = 1 << 30;
 /// Time between two checks while another program writes.
-const INTERVAL: Duration = Duration::from_millis(100);
+const CHECK_INTERVAL: Duration = Duration::from_millis(100);
 /// Bytes that a [`Meter`] lets pass between two checks.
-const STEP: u64 = 1 << 20;
+const CHECK_STEP_BYTES: u64 = 1 << 20;
 
-/// Measures the disk that holds a directory. What only root may use counts as used. Blocks.
+/// Measures the file system that holds a directory. Blocks reserved for root count as used. Does blocking I/O.
 fn measure(directory: &Path) -> io::Result<Space> {
     let space = rustix::fs::statvfs(directory)?;
     let [free, total] = [space.f_bavail, space.f_blocks].map(|blocks| blocks.saturating_mul(space.f_frsize));
@@ -31,7 +31,7 @@ async fn space(directory: &Path) -> Result<Space, Error> {
 
 impl Space {
     fn reserve(self) -> u64 {
-        (self.total / 10).min(LARGEST)
+        (self.total / 10).min(MAX_RESERVE)
     }
 
     /// Returns the bytes that can be written without using the reserve.
@@ -71,7 +71,7 @@ pub async fn guard<E: From<Error>>(directory: &Path, work: impl Future<Output = 
     tokio::pin!(work);
     loop {
         check(directory, 0).await?;
-        if let Ok(done) = tokio::time::timeout(INTERVAL, &mut work).await {
+        if let Ok(done) = tokio::time::timeout(CHECK_INTERVAL, &mut work).await {
             return done;
         }
     }
@@ -81,7 +81,7 @@ pub async fn guard<E: From<Error>>(directory: &Path, work: impl Future<Output = 
 #[derive(Debug)]
 pub struct Meter {
     directory: PathBuf,
-    /// What is left of the space that the last check has found.
+    /// Bytes that may still be written before the next check.
     left: u64,
 }
 
@@ -95,7 +95,7 @@ impl Meter {
     pub async fn admit(&mut self, bytes: u64) -> Result<(), Error> {
         self.left = match self.left.checked_sub(bytes) {
             Some(left) => left,
-            None => check(&self.directory, bytes + STEP).await.map(|()| STEP)?,
+            None => check(&self.directory, bytes + CHECK_STEP_BYTES).await.map(|()| CHECK_STEP_BYTES)?,
         };
         Ok(())
     }

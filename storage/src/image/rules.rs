@@ -1,9 +1,9 @@
-//! Rules for the content of image archives: pure decisions on one member after the other, the same for scanning and
-//! unpacking.
+//! Rules for the content of image archives, applied to each member in turn. Scanning and unpacking use the same rules.
+//! Does no I/O.
 //!
-//! Refused: `..`, names below anything but a directory (so nothing goes through a link), a root that is not a directory, hard
-//! links to anything but an earlier file of the same tree, too many or too large members. Left out: device nodes, and
-//! members next to the known ones.
+//! Refused: `..`, names below anything but a directory (so nothing goes through a link), a root that is not a
+//! directory, hard links to anything but an earlier file of the same tree, too many or too large members. Left out:
+//! device nodes, and members next to the known ones.
 //!
 //! As with `tar`, a leading slash means nothing, and of two members with one path the last one counts: `tar -r` appends
 //! newer files. Only a directory with content is never replaced.
@@ -30,7 +30,7 @@ pub(crate) const DISK: &str = "rootfs.img";
 /// An archive of an image.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Part {
-    /// Everything in one.
+    /// The single archive of a unified image.
     Unified,
     /// The metadata of a split image.
     Metadata,
@@ -100,7 +100,7 @@ enum Class {
     EmptyDir,
     File,
     Other,
-    /// Not created.
+    /// A device node, which is not created.
     Device,
 }
 
@@ -110,7 +110,8 @@ pub(crate) struct Rules {
     allowed: u64,
     entries: u64,
     bytes: u64,
-    /// Type of each path, by a keyed hash: names are long, and the uploader decides how many there are.
+    /// Type of each path, by a keyed hash of the path, because the uploader controls the number and length of the
+    /// names.
     known: HashMap<u64, Class>,
     hasher: RandomState,
 }
@@ -184,14 +185,14 @@ impl Rules {
         Ok(Action::Skip)
     }
 
-    /// A member of a tree that is unpacked.
+    /// Checks a member below `rootfs` or `templates`.
     fn tree(&mut self, path: &Path, part: Part, member: &Member) -> Result<Action, &'static str> {
         if path.components().count() == 1 && member.kind != MemberKind::Dir {
-            // As a link, the root would be a directory of the host.
+            // If the root were a symbolic link, it could point to a directory of the host.
             return Err("is not a directory");
         }
         if member.kind == MemberKind::Device {
-            // Other names of the node are hard links to it.
+            // Remember the node, because later members may be hard links to it.
             self.known.entry(self.key(path)).or_insert(Class::Device);
             let below_dev = path.strip_prefix(ROOTFS).is_ok_and(|inner| inner.starts_with("dev"));
             return Ok(if below_dev { Action::Skip } else { Action::Device(path.to_owned()) });
@@ -242,7 +243,7 @@ impl Rules {
                 Entry::Vacant(free) => drop(free.insert(Class::Dir)),
                 Entry::Occupied(mut known) => match known.get() {
                     Class::Dir | Class::EmptyDir => {
-                        // Its own parents were checked when it was added.
+                        // The parents of this directory were checked when it was added.
                         known.insert(Class::Dir);
                         return Ok(());
                     }

@@ -1,4 +1,5 @@
-//! Reads the archives of an image member by member, by the rules. Without unpacking, this is the check of an upload.
+//! Reads the archives of an image and checks each member against the rules. Uploads are validated this way without
+//! unpacking them.
 
 use super::error::{IMAGE, broken, refused};
 use std::fs::File;
@@ -48,7 +49,7 @@ impl Data<'_> {
     /// Parses the member as `metadata.yaml`.
     pub(super) fn metadata(&mut self) -> Result<ImageMetadata, Error> {
         let mut bytes = Vec::new();
-        // More than is allowed, so that the parser below sees that it is too long.
+        // Keep more than the allowed size, so that the parser below detects an oversized file.
         let copied = self.copy(&mut |_, run| {
             if bytes.len() <= 2 << 20 {
                 bytes.extend_from_slice(run);
@@ -86,7 +87,7 @@ pub(super) fn read(
 }
 
 /// Reads everything that can be read without unpacking; returns the metadata and the kind of the image.
-pub(super) fn whole(files: &ImageFiles, limits: &Limits) -> Result<Found, Error> {
+pub(super) fn scan_image(files: &ImageFiles, limits: &Limits) -> Result<Found, Error> {
     let part = if files.rootfs.is_some() { Part::Metadata } else { Part::Unified };
     let mut rules = Rules::new(*limits, packed(files)?);
     let mut found = None;
@@ -175,5 +176,5 @@ impl<R: Read> Read for Bounded<R> {
 
 /// Reads a whole image, and returns its metadata. Blocks.
 pub fn inspect(files: &ImageFiles) -> Result<ImageMetadata, Error> {
-    Ok(whole(files, &Limits::default())?.metadata)
+    Ok(scan_image(files, &Limits::default())?.metadata)
 }

@@ -1,8 +1,8 @@
 //! Squashfs roots, unpacked by `unsquashfs`.
 //!
-//! The files are counted before anything is written. Their sizes say little, because holes take no space: instead the
-//! free space is watched, and the program is ended when it reaches the reserve. `unsquashfs` itself refuses names with
-//! slashes and duplicate entries, and works in a directory that nobody else knows. It creates device nodes, which are removed
+//! The files are counted before anything is written. Their sizes are not checked, because holes take no space: instead,
+//! free space is monitored, and `unsquashfs` is killed when it reaches the reserve. `unsquashfs` itself refuses names
+//! with slashes and duplicate entries, and works in a private directory. It creates device nodes, which are removed
 //! afterwards.
 
 use std::fs::File;
@@ -55,14 +55,16 @@ fn fault(block: &[u8; 96], length: u64) -> Option<&'static str> {
 /// Checks the listing, unpacks into `rootfs`, removes device nodes.
 pub(super) async fn extract(runner: &dyn CommandRunner, job: Job<'_>, mut rules: Rules) -> Result<(), Error> {
     let source = job.files.rootfs.as_deref().unwrap_or(&job.files.metadata);
-    let listing = runner.run(list(source)).await.map_err(|error| fault_of(job.place, "list squashfs", error))?;
+    let listing =
+        runner.run(list(source)).await.map_err(|error| classify_failure(job.place, "list squashfs", error))?;
     check_listing(&listing.stdout, &mut rules).map_err(refused)?;
     let into = job.into.to_owned();
     let attributes = spawn_blocking("probe attributes", move || Attributes::probe(&into)).await?;
     let attributes = attributes.map_err(|error| Error::io(job.place, "probe attributes", error))?;
     let command = unpack(source, &job.into.join(ROOTFS), attributes);
-    let run =
-        async { runner.run(command).await.map(drop).map_err(|error| fault_of(job.place, "unpack squashfs", error)) };
+    let run = async {
+        runner.run(command).await.map(drop).map_err(|error| classify_failure(job.place, "unpack squashfs", error))
+    };
     let done = reserve::guard(job.into, run).await;
     if done.as_ref().is_err_and(|error| error.kind() == ErrorKind::NoSpace) {
         // The program was killed when its future was dropped. The caller removes what it has written.
@@ -134,7 +136,7 @@ fn remove_devices(root: &Path) -> Result<(), Error> {
         Ok::<_, io::Error>(())
     };
     tree.walk(&mut look).map_err(failed)?;
-    // Those in /dev are no loss: every guest gets its own there.
+    // Do not count nodes in /dev: every guest gets its own there.
     let count = devices.iter().filter(|path| !path.starts_with("dev")).count();
     if count > 0 {
         tracing::info!(count, "skipped device nodes in an image");
@@ -143,11 +145,11 @@ fn remove_devices(root: &Path) -> Result<(), Error> {
 }
 
 /// If the program ran and failed, the image is bad, unless the disk is full.
-fn fault_of(place: &str, step: &str, error: ExecError) -> Error {
+fn classify_failure(place: &str, step: &str, error: ExecError) -> Error {
     let ran = error.exit_code().is_some();
-    let said = error.stderr().trim().to_owned();
+    let stderr = error.stderr().trim().to_owned();
     match Error::exec(place, step, error) {
-        Error::Host { .. } if ran => Error::invalid("image", format!("the squashfs cannot be unpacked: {said}")),
+        Error::Host { .. } if ran => Error::invalid("image", format!("the squashfs cannot be unpacked: {stderr}")),
         other => other,
     }
 }

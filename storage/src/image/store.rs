@@ -6,9 +6,9 @@
 //! <dir>/import-*                uploads in progress; leftovers of a crash are removed on first use
 //! ```
 //!
-//! An archive is renamed into place only after it is complete, hashed, checked by the rules and synced. The root goes
-//! first: an image exists once its metadata does. The same bytes may be imported again, for another project, but not
-//! split into other files.
+//! An archive is renamed into place only after it is complete, hashed, checked by the rules and synced. The root file
+//! system is renamed first, because an image exists once its metadata does. The same bytes may be imported again, for
+//! another project, but only if they are split into files in the same way.
 
 use std::collections::BTreeMap;
 use std::fs::File;
@@ -203,7 +203,7 @@ impl Import {
         }
         let rootfs = self.rootfs.as_ref().map(|rootfs| rootfs.0.clone());
         let files = ImageFiles { metadata: self.metadata.0.clone(), rootfs };
-        let found = spawn_blocking("read image", move || scan::whole(&files, &Limits::default())).await??;
+        let found = spawn_blocking("read image", move || scan::scan_image(&files, &Limits::default())).await??;
         self.check_split(&fingerprint).await?;
         self.install(&fingerprint).await?;
         Ok(ImageInfo {
@@ -226,8 +226,8 @@ impl Import {
         synced.await.map_err(|error| failed(&self.store.inner.dir, "sync upload", error))
     }
 
-    /// The fingerprint covers all bytes in a row: the same bytes, split into other files, would corrupt the existing
-    /// image.
+    /// Refuses an upload that splits the bytes of an existing image differently. The fingerprint covers only the
+    /// concatenated bytes, so installing the upload would corrupt that image.
     async fn check_split(&self, fp: &Fingerprint) -> Result<(), Error> {
         let Some(found) = self.store.get(fp).await? else { return Ok(()) };
         let size = |path: PathBuf| async move {

@@ -1,5 +1,6 @@
-//! Reads a tar stream with bounded memory: old and ustar headers, GNU long names, labels, incremental backups and sparse
-//! files, pax records (names, sizes, owners, times, extended attributes, sparse files), and archives joined to one.
+//! Reads a tar stream with bounded memory: old and ustar headers, GNU long names, labels, incremental backups and
+//! sparse files, pax records (names, sizes, owners, times, extended attributes, sparse files), and archives joined to
+//! one.
 //!
 //! A reader of our own, over the header type of the `tar` crate, because that crate's archive reads extension records
 //! of any length into memory, and accepts an archive that was cut off between two members as complete.
@@ -87,8 +88,8 @@ impl<R: Read> TarReader<R> {
         TarReader { stream, pending: 0, ended: false }
     }
 
-    /// The next member; `None` after the end marker, however often it is asked for. A stream without an end marker was cut
-    /// off.
+    /// The next member; `None` after the end marker, however often it is asked for. A stream without an end marker was
+    /// cut off.
     pub fn next_member(&mut self) -> io::Result<Option<Member>> {
         if self.ended {
             return Ok(None);
@@ -157,8 +158,8 @@ impl<R: Read> TarReader<R> {
         io::copy(&mut self.stream, &mut io::sink()).map(|_| ())
     }
 
-    /// The next header. Zeros mark the end, unless another archive was appended (`tar -A`, `cat`). Anything else behind
-    /// them means nothing.
+    /// Reads the next header. Zero blocks mark the end, unless another archive was appended (`tar -A`, `cat`). Any
+    /// other trailing data is ignored.
     fn header(&mut self) -> io::Result<Option<Header>> {
         let mut header = Header::new_old();
         let mut ended = false;
@@ -207,7 +208,7 @@ impl<R: Read> TarReader<R> {
         let stored = match kind {
             MemberKind::HardLink if pax.get("size").is_none() => 0,
             MemberKind::File | MemberKind::HardLink => pax.number("size")?.map_or_else(|| size(header), Ok)?,
-            // Its data are the names in the directory.
+            // The member's data lists the names in the directory.
             MemberKind::Dir if header.entry_type().as_byte() == INCREMENTAL => size(header)?,
             // Old writers set a size on links and directories, but no data follows.
             MemberKind::Dir | MemberKind::Symlink | MemberKind::Fifo | MemberKind::Device => 0,

@@ -2,8 +2,8 @@
 //!
 //! Owners, modes with set-uid bits, times, hard links, holes, ACLs, `user.*` attributes and file capabilities are
 //! preserved. Other attributes (`trusted.*`, labels of the host's own security modules) are left out: they would affect
-//! the host, not the guest. Everything is created through [`crate::confined`]. The caller owns the directory and removes it
-//! after an error, when it holds part of the image.
+//! the host, not the guest. Everything is created through [`crate::confined`]. The caller owns the directory and
+//! removes it after an error, when it holds part of the image.
 
 use std::collections::HashMap;
 use std::ffi::OsStr;
@@ -29,9 +29,9 @@ use crate::{Error, Progress, disk, sparse};
 
 /// Unpacks all parts of an image.
 pub async fn unpack(runner: &dyn CommandRunner, job: Job<'_>) -> Result<(), Error> {
-    // The rules know the number of free bytes, not the pool.
+    // Add the pool's name, which the rules do not know, to an out-of-space error.
     unpack_parts(runner, job).await.map_err(|error| error.in_pool(job.place))?;
-    // A program may have ended between two checks, and others may have written at the same time.
+    // Check the reserve once more: a program may have finished between two checks, and other writers share the pool.
     reserve::check(job.into, 0).await
 }
 
@@ -51,7 +51,7 @@ async fn unpack_parts(runner: &dyn CommandRunner, job: Job<'_>) -> Result<(), Er
         Remaining::Nothing => Ok(()),
         Remaining::Squashfs(rules) => squashfs::extract(runner, job, rules).await,
         Remaining::Disk(source, rules) => {
-            qcow2::unpack(runner, (&source, &job.into.join(disk::DISK)), rules).await?;
+            qcow2::unpack(runner, &source, &job.into.join(disk::DISK), rules).await?;
             let into = job.into.to_owned();
             // The packed disk of a unified image was unpacked into this directory.
             let removed =
@@ -81,7 +81,7 @@ impl Tarballs {
     /// Unpacks the parts that are tarballs.
     fn unpack(mut self) -> Result<Remaining, Error> {
         let tree = Tree::open(&self.into).map_err(|error| Error::io(&self.place, "open directory", error))?;
-        let mut unpacker = Unpacker::new(&tree, (IMAGE, &self.place), Fidelity::IMAGE);
+        let mut unpacker = Unpacker::new(&tree, IMAGE, &self.place, Fidelity::IMAGE);
         let root =
             self.files.rootfs.clone().map(|path| scan::format(&path).map(|format| (path, format))).transpose()?;
         let first = if root.is_some() { Part::Metadata } else { Part::Unified };
@@ -138,9 +138,10 @@ fn check_architecture(tree: &Tree, place: &str) -> Result<(), Error> {
     }
 }
 
-/// What a directory gets last: each new entry changes its time, and its properties may forbid new entries.
+/// The attributes of a directory that are set last: each new entry changes its time, and its properties may forbid new
+/// entries.
 #[derive(Debug, Clone, Copy)]
-struct Unfinished {
+struct DeferredAttributes {
     modified: (i64, u32),
     properties: Properties,
 }
@@ -149,12 +150,12 @@ struct Unfinished {
 #[derive(Debug)]
 pub struct Unpacker<'a> {
     tree: &'a Tree,
-    /// What the archive is, for errors.
+    /// Names the archive in errors.
     what: &'static str,
-    /// The pool.
+    /// Names the pool in errors.
     place: &'a str,
     fidelity: Fidelity,
-    directories: HashMap<PathBuf, Unfinished>,
+    directories: HashMap<PathBuf, DeferredAttributes>,
     subvolumes: NewSubvolumes,
     /// Number of device nodes that were left out.
     devices: u64,
@@ -167,7 +168,7 @@ pub struct Unpacker<'a> {
 
 impl<'a> Unpacker<'a> {
     /// `what` names the archive in errors, and `place` the pool.
-    pub fn new(tree: &'a Tree, (what, place): (&'static str, &'a str), fidelity: Fidelity) -> Self {
+    pub fn new(tree: &'a Tree, what: &'static str, place: &'a str, fidelity: Fidelity) -> Self {
         Unpacker {
             tree,
             what,
@@ -195,7 +196,7 @@ impl<'a> Unpacker<'a> {
                 match member.device.filter(|device| self.fidelity.devices && is_harmless(*device)) {
                     Some((kind, number)) => {
                         self.make(path, |tree| tree.mknod(path, kind, 0o600, number))?;
-                        self.dress(path, member)
+                        self.set_special_attributes(path, member)
                     }
                     None => {
                         self.devices += 1;
@@ -222,13 +223,13 @@ impl<'a> Unpacker<'a> {
             }
             Action::Fifo(path) => {
                 self.make(path, |tree| tree.mkfifo(path, 0o600))?;
-                self.dress(path, member)
+                self.set_special_attributes(path, member)
             }
         }
     }
 
     /// Sets the attributes of a special file.
-    fn dress(&mut self, path: &Path, member: &Member) -> Result<(), Error> {
+    fn set_special_attributes(&mut self, path: &Path, member: &Member) -> Result<(), Error> {
         let node = self.context(path, self.tree.node(path))?;
         self.context(path, node.chown(member.uid, member.gid))?;
         let mode = self.attributes(path, member, &mut |name, value| node.set_xattr(name, value))?;
@@ -260,13 +261,13 @@ impl<'a> Unpacker<'a> {
         self.context(path, fs::futimens(&file, &times))?;
         let flags = self.properties(member).flags();
         if !flags.is_empty() && !self.context(path, crate::confined::flags::write(&file, flags))? {
-            self.lose(path, Loss::Protection)?;
+            self.handle_loss(path, Loss::Protection)?;
         }
         Ok(())
     }
 
     /// Accepts that the pool cannot store an attribute of a member, unless this is a move.
-    fn lose(&mut self, path: &Path, loss: Loss<'_>) -> Result<(), Error> {
+    fn handle_loss(&mut self, path: &Path, loss: Loss<'_>) -> Result<(), Error> {
         if self.is_move {
             return Err(loss.refusal(self.place, path));
         }
@@ -293,7 +294,7 @@ impl<'a> Unpacker<'a> {
         self.context(path, node.chown(member.uid, member.gid))?;
         let mode = self.attributes(path, member, &mut |name, value| node.set_xattr(name, value))?;
         self.context(path, node.chmod(mode))?;
-        self.directories.insert(path.to_owned(), Unfinished { modified: member.modified, properties });
+        self.directories.insert(path.to_owned(), DeferredAttributes { modified: member.modified, properties });
         Ok(())
     }
 
@@ -317,7 +318,7 @@ impl<'a> Unpacker<'a> {
         self.context(path, make(self.tree))
     }
 
-    /// Returns the mode that goes with the attributes that could be stored.
+    /// Sets the extended attributes of a member. Returns its mode, restricted if an ACL could not be stored.
     fn attributes(
         &mut self,
         path: &Path,
@@ -334,7 +335,7 @@ impl<'a> Unpacker<'a> {
             match set(OsStr::from_bytes(name), value) {
                 Err(error) if is_unsupported_xattr(name, &error) => {
                     mode &= acl::mode_limit(name, value);
-                    self.lose(path, Loss::Xattr(name))?;
+                    self.handle_loss(path, Loss::Xattr(name))?;
                 }
                 Err(error) if error.kind() == io::ErrorKind::InvalidInput => {
                     return Err(Error::invalid(self.what, format!("{} has a broken attribute", path.display())));
@@ -345,13 +346,13 @@ impl<'a> Unpacker<'a> {
         Ok(mode)
     }
 
-    /// Whether device nodes were left out: other names of theirs lead nowhere.
-    pub fn has_left_out(&self) -> bool {
+    /// Whether any device nodes were skipped. Hard links to them then have no target.
+    pub fn has_skipped_devices(&self) -> bool {
         self.devices > 0
     }
 
-    /// Completes the directories that `next` is not in. An archive in the order of a walk never comes back to them,
-    /// so only a few have to be remembered.
+    /// Completes the directories that do not contain `next`. An archive in depth-first order never returns to them, so
+    /// only a few have to be remembered.
     pub fn leave(&mut self, next: &Path) -> Result<(), Error> {
         // Bytes are compared: in a deep tree, comparing components would take most of the time.
         let holds_next = |directory: &Path| {
@@ -361,15 +362,15 @@ impl<'a> Unpacker<'a> {
         self.complete(left)
     }
 
-    /// Gives directories what they get last, each before the one that holds it.
+    /// Sets the final attributes of directories, children before their parents.
     fn complete(&mut self, mut directories: Vec<PathBuf>) -> Result<(), Error> {
         directories.sort_unstable_by_key(|path| std::cmp::Reverse(path.as_os_str().len()));
         for path in directories {
-            let Some(Unfinished { modified, properties }) = self.directories.remove(&path) else { continue };
+            let Some(DeferredAttributes { modified, properties }) = self.directories.remove(&path) else { continue };
             let node = self.context(&path, self.tree.node(&path))?;
             self.context(&path, node.set_modified(modified))?;
             if !self.context(&path, properties.apply(&node))? {
-                self.lose(&path, Loss::Protection)?;
+                self.handle_loss(&path, Loss::Protection)?;
             }
         }
         Ok(())
@@ -400,7 +401,7 @@ impl<'a> Unpacker<'a> {
     }
 }
 
-/// Whether a device node gives a guest nothing: a deleted file in a layer of an overlay, or what every `/dev` has.
+/// Whether a device node gives a guest no access: an overlayfs whiteout, or a device that every `/dev` has.
 pub fn is_harmless((kind, number): (NodeKind, u64)) -> bool {
     let major = fs::major(number);
     let minor = fs::minor(number);

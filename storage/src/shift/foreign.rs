@@ -1,4 +1,4 @@
-//! Trees from other servers, whose files have the ids of a container on the disk there.
+//! Translates the owners of trees from other servers, whose files are shifted to that server's id map.
 
 use std::io;
 use std::path::Path;
@@ -9,7 +9,7 @@ use super::{capability, failed};
 use crate::Error;
 use crate::confined::{Node, NodeKind, Tree, Visit};
 
-/// Ids that files have on disk, and those that the guest sees: `count` of them, from these two on.
+/// Maps a range of ids on disk to the ids that the guest sees.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct IdRange {
     /// First id on disk.
@@ -20,12 +20,10 @@ pub struct IdRange {
     pub count: u32,
 }
 
-/// How another server has shifted the owners of its files. Ids outside of all ranges are as they are.
+/// The id map with which another server has shifted its files. Ids outside all ranges are unchanged.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Ids {
-    /// Users.
     pub users: Vec<IdRange>,
-    /// Groups.
     pub groups: Vec<IdRange>,
 }
 
@@ -44,8 +42,8 @@ fn guest_id(ranges: &[IdRange], id: u32) -> u32 {
     range.map_or(id, |range| range.guest.saturating_add(id - range.disk))
 }
 
-/// Gives the files of the tree at `root` the guest's own ids, in place of those that `ids` describes. Only for a tree that
-/// nobody has yet: one that this was interrupted in has to be made again.
+/// Translates the owners of the tree at `root` from the map `ids` to the guest's own ids. Not crash-safe, so only for a
+/// tree under construction: after an interruption, the tree must be recreated.
 pub async fn translate(root: &Path, ids: &Ids) -> Result<(), Error> {
     if *ids == Ids::default() {
         return Ok(());

@@ -43,7 +43,7 @@ pub(super) fn write(volume: &Tree, tree: &Tree) -> io::Result<()> {
     out.into_inner().map_err(io::IntoInnerError::into_error)?.sync_all()
 }
 
-/// Restores everything, for the new root.
+/// Restores the saved modes and capabilities, with the capabilities translated to the new root id.
 pub(super) fn apply(volume: &Tree, tree: &Tree, change: Move) -> io::Result<()> {
     for line in BufReader::new(volume.open_file(FILE)?).lines() {
         let cleared: ClearedBits = serde_json::from_str(&line?)?;

@@ -1,4 +1,4 @@
-//! Conformance of [`Build`]: what it promises, state by state.
+//! Conformance of [`Build`].
 
 use basalt_model::{Epoch, SnapshotId, VolumeId};
 use uuid::Uuid;
@@ -26,7 +26,7 @@ pub(super) async fn begin(store: &Store, to: &NewVolume, base: Option<SnapshotId
     }
 }
 
-/// The name of a state that another member was the first to have.
+/// Returns a guid as if the state came from another member.
 fn foreign() -> Guid {
     Guid(Uuid::new_v4())
 }
@@ -89,7 +89,7 @@ async fn unfilled_states(store: &Store) {
     ok(store.volumes.destroy(to.id).await);
 }
 
-/// Does the first steps of a build that adds snapshot `kept`.
+/// Performs the first `steps` steps of a build that adds snapshot `kept`.
 pub(super) async fn advance(build: &mut dyn Build, kept: SnapshotId, steps: usize) {
     for step in 0..steps {
         match step {
@@ -148,10 +148,10 @@ async fn refreshes(store: &Store) {
     for (snapshot, expect) in [(taken[1], "b: only-a only-b"), (name, "c: only-a only-c"), (taken[0], "a: only-a")] {
         assert_eq!(read(&root_of(store.snapshots.restore(id, snapshot).await).path), expect);
     }
-    // The next one continues there. Without a state of its own, it makes the base the content of the volume.
+    // The next refresh starts from that snapshot. With no new state, the base becomes the volume's content.
     let root = root_of(begin(store, &to, Some(name)).await.finish().await);
     assert_eq!(read(&root.path), "c: only-a only-c");
-    // Nothing in common with the volume: it keeps its snapshots all the same.
+    // A refresh that has nothing in common with the volume still keeps its snapshots.
     let last = new_snapshot();
     let mut build = begin(store, &to, Some(taken[1])).await;
     let root = root_of(build.state(false, None).await);
@@ -162,7 +162,7 @@ async fn refreshes(store: &Store) {
     let newest = new_snapshot();
     ok(store.snapshots.take(id, newest).await);
     assert_eq!(ok(store.snapshots.list(id).await), [taken[0], taken[1], name, last, newest]);
-    // Any of them can go, and the volume with the others.
+    // Any snapshot can be removed, and destroying the volume removes the rest.
     for gone in [taken[0], name] {
         ok(store.snapshots.remove(id, gone).await);
     }
@@ -190,7 +190,7 @@ async fn refusals(store: &Store) {
     }
     assert_eq!(kind(store.streams.build(&to, Some(new_snapshot())).await), ErrorKind::NotFound);
     assert_eq!(kind(store.streams.build(&new_files(id(), Epoch(1), None), Some(taken[0])).await), ErrorKind::NotFound);
-    // The id of a snapshot that the volume has, or gets.
+    // A snapshot id is refused if the volume or the build already has it.
     let mut build = begin(store, &to, Some(taken[0])).await;
     assert_eq!(kind(build.snapshot(taken[1], foreign()).await), ErrorKind::Invalid);
     drop(build);

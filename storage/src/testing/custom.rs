@@ -1,4 +1,4 @@
-//! Conformance of volumes that users make: their owner, their top directory, and ISO images.
+//! Conformance of storage volumes: their owner, their top directory, and ISO images.
 
 use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::Path;
@@ -88,7 +88,7 @@ async fn iso_images(store: &Store) {
     assert!(read(store.streams.copy(volume.id, &selection, &copy, &progress).await) == content);
     let states = ok(send(store, volume.id, &selection).await);
     assert!(read(receive(store, &received, &states).await) == content);
-    // Neither of another length nor of another kind.
+    // A copy with another length or content type is refused.
     let disk = NewVolume::custom(id(), Epoch(1), Content::Block, None);
     for wrong in [new(Some(1 << 20)), disk] {
         let refused = store.streams.copy(volume.id, &selection, &wrong, &progress).await;

@@ -172,8 +172,8 @@ async fn native_streams(subject: &Subject) {
     let to = new_disk(None);
     let names = [new_snapshot(), new_snapshot()];
     let mut streams = [Vec::new(), Vec::new()];
-    ok(native.send(from.id, (None, first), &mut streams[0], &progress).await);
-    ok(native.send(from.id, (Some(first), second), &mut streams[1], &progress).await);
+    ok(native.send(from.id, None, first, &mut streams[0], &progress).await);
+    ok(native.send(from.id, Some(first), second, &mut streams[1], &progress).await);
     let mut build = ok(native.build(&to, None).await);
     for ((name, guid), stream) in names.into_iter().zip([first, second]).zip(&streams) {
         ok(build.receive(name, guid.into(), &mut stream.as_slice(), &progress).await);

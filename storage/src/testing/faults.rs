@@ -1,5 +1,4 @@
-//! What is left when the agent is killed, and when the pool is full. Only for pools that can be opened again, and small
-//! ones.
+//! Conformance after the agent is killed, and in a full pool. Only for small pools that can be reopened.
 
 use std::path::Path;
 use std::time::Duration;
@@ -29,7 +28,7 @@ pub async fn interrupted_builds(open: impl AsyncFn() -> Result<Store, Error>) {
         let store = ok(open().await);
         assert!(ok(store.volumes.find(new.id).await).is_none_or(|found| !found.complete));
         is_untouched(&store, old, taken).await;
-        // Killed as soon as it has succeeded.
+        // Simulate a kill directly after a successful refresh.
         write(&root_of(begin(&store, &new_files(old, Epoch(1), None), Some(taken[0])).await.finish().await), "x");
         drop(store);
         let store = ok(open().await);
@@ -42,12 +41,12 @@ pub async fn interrupted_builds(open: impl AsyncFn() -> Result<Store, Error>) {
     }
 }
 
-/// Size of what is made in a full pool, and of the space that is left there.
+/// Size of the test data, and of the space that is left in the full pool.
 const LARGE: usize = 8 << 20;
 const LEFT: u64 = 3 << 20;
 
-/// Does all that takes space in a pool which has too little. What fails says so, changes nothing, and gives back what
-/// it took. The pool is small and empty, and `dir` is outside of it.
+/// Runs every operation that needs space in a nearly full pool. A failing operation must report `NoSpace`, change
+/// nothing, and release its space. The pool must be small and empty, and `dir` must be outside of it.
 pub async fn full_pool(store: &Store, dir: &Path) {
     let (fp, files) = ok(import(dir, &archive_with(&noise(LARGE))).await);
     let from = id();
@@ -96,7 +95,7 @@ pub async fn full_pool(store: &Store, dir: &Path) {
     let found = ok(open_root(store, from).await).expect("the volume exists");
     assert_eq!(read(&found.path), if failed { "now: only-a only-now" } else { "a: only-a" });
 
-    // With space, all is well again.
+    // Once there is space, operations succeed again.
     ok(store.volumes.destroy(ballast).await);
     has_free(store, 2 * LARGE as u64).await;
     ok(receive(store, &received, &states).await);
@@ -105,7 +104,7 @@ pub async fn full_pool(store: &Store, dir: &Path) {
     }
 }
 
-/// Fills the pool but for a small rest.
+/// Fills the pool except for a few megabytes.
 async fn fill(store: &Store, ballast: &Root) {
     let block = noise(1 << 20);
     let write = |number: u32| {
@@ -127,13 +126,13 @@ async fn lacks_space<T>(store: &Store, result: Result<T, Error>) -> bool {
     true
 }
 
-/// Removes a volume that was made, and checks that there is none if that failed.
+/// Checks that a complete volume exists unless its creation `failed`, and then removes it.
 async fn is_gone_if(failed: bool, store: &Store, id: VolumeId) {
     assert_eq!(ok(store.volumes.find(id).await).is_some_and(|found| found.complete), !failed);
     ok(store.volumes.destroy(id).await);
 }
 
-/// Waits until the rest of the space is free.
+/// Waits until the space that [`fill`] has left is free again.
 async fn is_free_again(store: &Store) {
     has_free(store, LEFT).await;
 }

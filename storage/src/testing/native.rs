@@ -16,8 +16,8 @@ pub(super) async fn suite(subject: &Subject) {
     let (from, taken) = origin(store).await;
     let mut whole = Vec::new();
     let mut changes = Vec::new();
-    ok(native.send(from, (None, taken[0]), &mut whole, &progress).await);
-    ok(native.send(from, (Some(taken[0]), taken[1]), &mut changes, &progress).await);
+    ok(native.send(from, None, taken[0], &mut whole, &progress).await);
+    ok(native.send(from, Some(taken[0]), taken[1], &mut changes, &progress).await);
     assert_eq!(progress.get().0, (whole.len() + changes.len()) as u64, "bytes are counted");
 
     let to = new_files(id(), Epoch(3), None);
@@ -33,12 +33,12 @@ pub(super) async fn suite(subject: &Subject) {
     let mut cut = &whole[..whole.len() / 2];
     assert_eq!(kind(build.receive(names[0], taken[0].into(), &mut cut, &progress).await), ErrorKind::Invalid);
     match ok(build.token().await) {
-        // The rest is enough. A token for one snapshot gets nothing of another.
+        // Resuming sends only the rest. A token is refused for another snapshot.
         Some(token) => {
             let mut rest = Vec::new();
-            let refused = native.resume(from, (None, taken[1], &token), &mut rest, &progress).await;
+            let refused = native.resume(from, None, taken[1], &token, &mut rest, &progress).await;
             assert_eq!(kind(refused), ErrorKind::Invalid);
-            ok(native.resume(from, (None, taken[0], &token), &mut rest, &progress).await);
+            ok(native.resume(from, None, taken[0], &token, &mut rest, &progress).await);
             ok(build.receive(names[0], taken[0].into(), &mut rest.as_slice(), &progress).await);
         }
         None => {
@@ -50,7 +50,7 @@ pub(super) async fn suite(subject: &Subject) {
     is_invisible(store, to.id).await;
     assert_eq!(read(&root_of(build.finish().await).path), "a: only-a");
 
-    // What follows refreshes the volume.
+    // An incremental stream refreshes the volume.
     let mut build = ok(native.build(&to, Some(names[0])).await);
     ok(build.receive(names[1], taken[1].into(), &mut changes.as_slice(), &progress).await);
     assert_eq!(ok(store.snapshots.list(to.id).await), [names[0]], "nothing is visible yet");
@@ -65,7 +65,7 @@ pub(super) async fn suite(subject: &Subject) {
     }
 }
 
-/// A volume that follows another one keeps its last state until all of the next one has come.
+/// A volume that follows another one keeps its last state until the next one has been received completely.
 async fn follows(store: &Store, native: &dyn Native, whole: &[u8], changes: &[u8], taken: [SnapshotId; 2]) {
     let to = NewVolume { follows: true, ..new_files(id(), Epoch(3), None) };
     let progress = Progress::new();
@@ -90,14 +90,14 @@ async fn others_come_and_go(store: &Store, native: &dyn Native) {
     let from = id();
     let taken = [new_snapshot(), new_snapshot(), new_snapshot()];
     let root = ok(make_files(store, from, Epoch(1), Origin::Empty, None).await);
-    // More than pipes hold.
+    // Larger than the pipe buffers, so that the send is still running below.
     let content = noise(4 << 20);
     std::fs::write(root.path.join("large"), &content).expect("a root can be written");
     for snapshot in &taken[..2] {
         ok(store.snapshots.take(from, *snapshot).await);
     }
     let (mut out, mut input) = tokio::io::duplex(1 << 10);
-    let send = async move { native.send(from, (None, taken[0]), &mut out, &Progress::new()).await };
+    let send = async move { native.send(from, None, taken[0], &mut out, &Progress::new()).await };
     let receive = async {
         let mut stream = vec![0];
         input.read_exact(&mut stream).await.expect("a stream begins");

@@ -24,7 +24,7 @@ pub(super) async fn suite(subject: &Subject) {
         Selection { point: Point::Now, snapshots }
     };
 
-    // What fails leaves the old volume as it was.
+    // A failed replacement leaves the old volume unchanged.
     let names = [new_snapshot(), new_snapshot()];
     let states = ok(send(store, from, &everything(names)).await);
     assert_eq!(kind(receive(store, &next(2), &truncated(&states, 1)).await), ErrorKind::Invalid);
@@ -37,7 +37,7 @@ pub(super) async fn suite(subject: &Subject) {
     assert_eq!(kind(store.volumes.ensure(&next(2), image).await), ErrorKind::NotFound);
     is_untouched(store, id, own).await;
 
-    // The new one comes with its own snapshots, however it is made, and whatever became of the old one.
+    // The new volume has only its own snapshots, however it is created.
     let root = root_of(receive(store, &next(2), &states).await);
     assert_eq!(read(&root.path), NOW);
     check_snapshots(store, id, names).await;

@@ -29,16 +29,16 @@ const HEADER: usize = 8;
 /// The magic number with the version.
 const HEAD: usize = 8;
 /// Capacity of the channel, in blocks.
-const DEPTH: usize = 8;
-/// Number of blocks that a writer holds back at most: the names of more than a million files.
-const HELD: usize = 128;
+const CHANNEL_CAPACITY: usize = 8;
+/// Maximum number of blocks that a writer holds back, which is enough for the names of more than a million files.
+const MAX_HELD_BLOCKS: usize = 128;
 
 /// An encoded block, header first.
 type Block = Vec<u8>;
 
 /// A channel between a blocking thread and a connection.
 pub(super) fn channel() -> (mpsc::Sender<io::Result<Block>>, mpsc::Receiver<io::Result<Block>>) {
-    mpsc::channel(DEPTH)
+    mpsc::channel(CHANNEL_CAPACITY)
 }
 
 /// Writes the head of the stream, then all blocks from the channel. Without any, it writes nothing at all.
@@ -116,7 +116,8 @@ fn length(header: &[u8]) -> io::Result<usize> {
     length.ok_or_else(|| bad("contains a block that is too long"))
 }
 
-/// Returns the offset in the stream of a position from [`Reader::skip`], and the bytes from there to the end of its block.
+/// Returns the offset in the stream of a position from [`Reader::skip`], and the bytes from there to the end of its
+/// block.
 pub(super) fn locate(position: u64) -> (u64, u64) {
     let number = position / PAYLOAD as u64;
     let within = position % PAYLOAD as u64;
@@ -145,17 +146,18 @@ impl Writer {
         Writer { out, block: empty(), number: 0, held: None }
     }
 
-    /// A writer that sends nothing before [`release`](Self::release) is called, or [`HELD`] blocks have come together.
+    /// Creates a writer that buffers its blocks until [`release`](Self::release) is called, or [`MAX_HELD_BLOCKS`]
+    /// blocks are buffered.
     pub(super) fn holding(out: mpsc::Sender<io::Result<Block>>) -> Self {
         Writer { held: Some(Vec::new()), ..Writer::new(out) }
     }
 
-    /// Whether everything so far would come to nothing if the stream ended now.
+    /// Whether the output is still held back, so that nothing would be sent if the stream ended now.
     pub(super) fn holds(&self) -> bool {
         self.held.is_some()
     }
 
-    /// Sends what was held back, and from now on everything at once.
+    /// Sends the buffered blocks, and stops buffering.
     pub(super) fn release(&mut self) -> io::Result<()> {
         self.held.take().into_iter().flatten().try_for_each(|block| self.pass_on(block))
     }
@@ -180,7 +182,7 @@ impl Writer {
         Ok(())
     }
 
-    /// Appends `length` bytes of a file. If the file has become shorter, the rest is zeros, or with `whole` an error.
+    /// Appends `length` bytes of a file. If the file has been truncated, pads with zeros, or fails if `whole` is set.
     pub(super) fn put_file(&mut self, file: &File, mut at: u64, length: u64, whole: bool) -> io::Result<()> {
         let end = at.saturating_add(length);
         while at < end {
@@ -228,7 +230,7 @@ impl Writer {
         block[4..HEADER].copy_from_slice(&sum);
         self.number += 1;
         match &mut self.held {
-            Some(held) if held.len() < HELD => {
+            Some(held) if held.len() < MAX_HELD_BLOCKS => {
                 held.push(block);
                 Ok(())
             }
@@ -267,7 +269,7 @@ impl Reader {
         Reader { blocks: Box::new(blocks), block: Vec::new(), at: 0, number: 0, payload: 0, ended: false }
     }
 
-    /// Opens a stream in a file, if all of it is there.
+    /// Opens a stream in a file, after verifying that it is complete.
     pub(super) fn open(mut file: File) -> io::Result<Self> {
         let mut checked = Self::of_file(file.try_clone()?)?;
         while checked.next()? {}
@@ -289,7 +291,7 @@ impl Reader {
         }))
     }
 
-    /// The next bytes, exactly as many as `bytes` takes.
+    /// Fills `bytes` from the stream.
     pub(super) fn exact(&mut self, bytes: &mut [u8]) -> io::Result<()> {
         let mut filled = 0;
         let length = bytes.len() as u64;

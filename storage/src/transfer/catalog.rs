@@ -15,9 +15,9 @@ use super::{broken, unpack};
 use crate::{Error, Progress};
 
 /// Memory limit for the entries of one stream, in bytes.
-const MEMORY: usize = 1 << 30;
+const MEMORY_LIMIT: usize = 1 << 30;
 /// Memory of an entry without its name and content, including the overhead of its directory and the allocator.
-const ENTRY: usize = 200;
+const ENTRY_OVERHEAD: usize = 200;
 
 type Entries = BTreeMap<Vec<u8>, Arc<Entry>>;
 
@@ -55,7 +55,7 @@ struct Extent {
     start: u64,
     end: u64,
     stream: usize,
-    /// Of the first byte, in the payload of the stream.
+    /// Position of the extent's first byte in the payload of the stream.
     position: u64,
 }
 
@@ -109,10 +109,10 @@ impl Catalog {
         let (blocks, read) = block::channel();
         let scan = Scan { input: Reader::new(read), stream: self.streams, memory: 0 };
         let scanned = spawn_blocking("catalog changes", move || scan.tree(&self.top));
-        let unseen = Progress::new();
+        let ignored_progress = Progress::new();
         tokio::select! {
             done = scanned => done?.map_err(|error| broken(place, error)),
-            never = block::read(blocks, input, &unseen) => match never {},
+            never = block::read(blocks, input, &ignored_progress) => match never {},
         }
     }
 
@@ -135,7 +135,7 @@ fn entry(meta: Meta, content: Content) -> (Vec<u8>, Arc<Entry>) {
 }
 
 /// A directory whose records are being read.
-struct Open<'a> {
+struct OpenDirectory<'a> {
     meta: Meta,
     before: Option<&'a Entries>,
     entries: Entries,
@@ -150,7 +150,7 @@ struct Scan {
 impl Scan {
     fn tree(mut self, before: &Entries) -> io::Result<Catalog> {
         let mut parents = Vec::new();
-        let mut current = Open { meta: Meta::default(), before: Some(before), entries: Entries::new() };
+        let mut current = OpenDirectory { meta: Meta::default(), before: Some(before), entries: Entries::new() };
         let missing = || bad("refers to a file that does not exist");
         loop {
             let before = current.before;
@@ -158,7 +158,8 @@ impl Scan {
             let (name, entry) = match Record::read(&mut self.input)? {
                 Record::Dir(meta) if parents.len() < crate::confined::MAX_DEPTH => {
                     let before = former(&meta.name).and_then(|entry| entry.entries());
-                    parents.push(std::mem::replace(&mut current, Open { meta, before, entries: Entries::new() }));
+                    parents
+                        .push(std::mem::replace(&mut current, OpenDirectory { meta, before, entries: Entries::new() }));
                     continue;
                 }
                 Record::Up => {
@@ -191,7 +192,7 @@ impl Scan {
                     return Err(bad("is not a valid tree of files"));
                 }
             };
-            self.reserve(ENTRY + name.len())?;
+            self.reserve(ENTRY_OVERHEAD + name.len())?;
             current.entries.insert(name, entry);
         }
     }
@@ -222,12 +223,17 @@ impl Scan {
 
     fn reserve(&mut self, bytes: usize) -> io::Result<()> {
         self.memory += bytes;
-        if self.memory <= MEMORY { Ok(()) } else { Err(bad("is too large to be listed: restore all of it instead")) }
+        if self.memory <= MEMORY_LIMIT {
+            Ok(())
+        } else {
+            Err(bad("is too large to be listed: restore all of it instead"))
+        }
     }
 }
 
-/// Finds the target of a hard link. Its path passes through directories that are still open, then through complete ones.
-fn earlier<'a>(mut open: impl Iterator<Item = &'a Open<'a>>, path: &[u8]) -> Option<Arc<Entry>> {
+/// Finds the target of a hard link. Its path passes through directories that are still open, then through complete
+/// ones.
+fn earlier<'a>(mut open: impl Iterator<Item = &'a OpenDirectory<'a>>, path: &[u8]) -> Option<Arc<Entry>> {
     let mut names = path.split(|byte| *byte == b'/').peekable();
     let top = open.next()?;
     let deepest = open.take_while(|open| names.next_if(|name| *name == open.meta.name).is_some()).last().unwrap_or(top);

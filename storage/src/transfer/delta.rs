@@ -13,11 +13,11 @@
 //! Records name every entry, so whatever the receiver has beyond them is removed: its tree becomes that of the sender,
 //! whatever it was before. A file that both have is compared by its content, and only the parts that differ are sent.
 //!
-//! **What proves that a file is the same.** Not its size and its time of modification: files are replaced by others of the
-//! same size, with the old time (`rsync -t`, packages that are built again). A description therefore has checksums. Two
-//! states of one pool are read, unless both have the same inode with the same time of its last change, which nobody can
-//! set. By that time it is also known which checksums of an earlier description still hold: a volume [keeps](remember) its
-//! last one, and only what has changed is read again.
+//! **Detecting unchanged files.** Size and modification time are not enough: files are replaced by others of the same
+//! size and time (`rsync -t`, rebuilt packages). A description therefore has checksums. Two states of one pool are
+//! compared by content, unless a file has the same inode and ctime in both, since no user can set the ctime. The ctime
+//! also shows which checksums of an earlier description are still valid: a volume [caches](remember) its last
+//! description, and only changed files are read again.
 //!
 //! **If nothing differs**, nothing is written: the receiver then need not copy anything either.
 
@@ -40,30 +40,29 @@ use tokio::io::{AsyncRead, AsyncWrite};
 use super::{block, unpack};
 use crate::cancellation::Cancellation;
 use crate::{Attached, Error, Progress, TreeView, disk};
-use describe::{Next, Options};
+use describe::{NewCache, Options};
 pub use estimate::Baseline;
-use kept::Kept;
+use kept::ChecksumCache;
 use known::{Description, Known, KnownTree};
 
 /// A state of a volume that can be read.
 #[derive(Debug, Clone)]
 pub struct State {
-    /// Its files.
     pub view: Arc<TreeView>,
-    /// Whether it may change while it is read.
+    /// Whether the files may change while they are read.
     pub live: bool,
 }
 
-/// What the receiver of changes has.
+/// The receiver's content, against which the changes are computed.
 pub enum Before<'a> {
-    /// Nothing.
+    /// The receiver is empty.
     Nothing,
-    /// This state.
+    /// The receiver has this state, which the sender has too.
     Tree(State),
-    /// Something that it [describes](describe) here.
+    /// The receiver has the content that it [describes](describe) in this stream.
     Described(&'a mut (dyn AsyncRead + Send + Unpin)),
-    /// The described state that this one was restored from. Labels, flags and subvolumes are not compared: they depend on
-    /// the pool and the host.
+    /// A description of the original that the compared state was restored from. Labels, flags and subvolumes are not
+    /// compared, because they depend on the pool and the host.
     Original(&'a mut (dyn AsyncRead + Send + Unpin)),
 }
 
@@ -95,24 +94,24 @@ pub async fn send_described_changes(
     out: &mut (dyn AsyncWrite + Send + Unpin),
 ) -> Result<(), Error> {
     let (blocks, read) = block::channel();
-    let unseen = Progress::new();
-    let own = Kept::current(block::Reader::new(read));
+    let ignored_progress = Progress::new();
+    let own = ChecksumCache::current(block::Reader::new(read));
     tokio::select! {
         done = send_changes_with(Before::Described(before), now, Some(own), out) => done,
-        never = block::read(blocks, description, &unseen) => match never {},
+        never = block::read(blocks, description, &ignored_progress) => match never {},
     }
 }
 
 async fn send_changes_with(
     before: Before<'_>,
     now: &State,
-    own: Option<Kept>,
+    own: Option<ChecksumCache>,
     out: &mut (dyn AsyncWrite + Send + Unpin),
 ) -> Result<(), Error> {
     let (blocks, made) = block::channel();
     let now = now.clone();
     let place = now.view.volume().display().to_string();
-    let unseen = Progress::new();
+    let ignored_progress = Progress::new();
     let is_original = matches!(before, Before::Original(_));
     let (known, described) = match before {
         Before::Nothing => (Ok(Known::Nothing), None),
@@ -126,13 +125,13 @@ async fn send_changes_with(
     };
     let known = known.map_err(|error| Error::io(&place, "open the previous state", error))?;
     let compare = spawn_blocking("compare volumes", move || compare::changes(known, &now, own, blocks));
-    let work = async { tokio::join!(compare, block::write(made, out, &unseen)) };
+    let work = async { tokio::join!(compare, block::write(made, out, &ignored_progress)) };
     let (compared, written) = match described {
         None => work.await,
-        // The second arm never ends: its errors are returned by the first one.
+        // `block::read` never returns: it forwards its errors to the comparison.
         Some((sender, input)) => tokio::select! {
             done = work => done,
-            never = block::read(sender, input, &unseen) => match never {},
+            never = block::read(sender, input, &ignored_progress) => match never {},
         },
     };
     let compared = compared?;
@@ -141,8 +140,8 @@ async fn send_changes_with(
     compared.map_err(|error| Error::io(&place, "compare volumes", error))
 }
 
-/// Makes a state under construction that of the sender. `progress` counts the bytes of the volume that have been dealt
-/// with, sent or not. A stream that ends early, is damaged or hostile is [`Error::Invalid`].
+/// Applies a stream of changes to a state under construction. `progress` counts the processed bytes of the volume,
+/// whether they were sent or not. A truncated, damaged or malicious stream is [`Error::Invalid`].
 pub async fn receive_changes(
     place: &str,
     into: &Attached,
@@ -155,20 +154,20 @@ pub async fn receive_changes(
     let counted = progress.clone();
     let apply =
         spawn_blocking("apply changes", move || unpack::changes(&name, &into, block::Reader::new(read), &counted));
-    let unseen = Progress::new();
+    let ignored_progress = Progress::new();
     tokio::select! {
         done = apply => done?,
-        never = block::read(blocks, input, &unseen) => match never {},
+        never = block::read(blocks, input, &ignored_progress) => match never {},
     }
 }
 
-/// Describes a state to a sender that does not have it. Half of a broken transfer counts as live.
+/// Describes a state to a sender that does not have it. The partial result of an interrupted transfer counts as live.
 pub async fn describe(state: State, out: &mut (dyn AsyncWrite + Send + Unpin)) -> Result<(), Error> {
     describe_with(state, Options::default(), out, pending()).await
 }
 
-/// Like [`describe`], for a snapshot. If the pool can tell which parts of a disk have changed, this writes an extent map to
-/// `map`, and reads only what has changed since `earlier`, which is such a map or empty.
+/// Like [`describe`], for a snapshot. If the pool can tell which parts of a disk have changed, this writes an extent
+/// map to `map`, and reads only what has changed since `earlier`, which is such a map or empty.
 pub async fn describe_since(
     state: State,
     earlier: &mut (dyn AsyncRead + Send + Unpin),
@@ -178,7 +177,8 @@ pub async fn describe_since(
     describe_snapshot(state, earlier, map, None, out).await
 }
 
-/// Like [`describe_since`] without an earlier map, and like [`send_changes`] from nothing, but reads the data only once.
+/// Like [`describe_since`] without an earlier map, and like [`send_changes`] from nothing, but reads the data only
+/// once.
 pub async fn describe_and_send(
     state: State,
     changes: &mut (dyn AsyncWrite + Send + Unpin),
@@ -187,10 +187,10 @@ pub async fn describe_and_send(
 ) -> Result<(), Error> {
     let (blocks, made) = block::channel();
     let mut earlier = tokio::io::empty();
-    let unseen = Progress::new();
+    let ignored_progress = Progress::new();
     let place = state.view.volume().display().to_string();
     let describe = describe_snapshot(state, &mut earlier, map, Some(block::Writer::new(blocks)), out);
-    let (described, written) = tokio::join!(describe, block::write(made, changes, &unseen));
+    let (described, written) = tokio::join!(describe, block::write(made, changes, &ignored_progress));
     written.map_err(|error| Error::io(place, "write changes", error))?;
     described
 }
@@ -204,40 +204,41 @@ async fn describe_snapshot(
 ) -> Result<(), Error> {
     let (old_blocks, old) = block::channel();
     let (new_blocks, new) = block::channel();
-    let unseen = Progress::new();
+    let ignored_progress = Progress::new();
     let place = state.view.volume().display().to_string();
     let maps = if state.live { None } else { Some((block::Reader::new(old), block::Writer::new(new_blocks))) };
     let describe = describe_with(state, Options { next: None, maps, full }, out, pending());
-    let work = async { tokio::join!(describe, block::write(new, map, &unseen)) };
+    let work = async { tokio::join!(describe, block::write(new, map, &ignored_progress)) };
     let (described, written) = tokio::select! {
         done = work => done,
-        never = block::read(old_blocks, earlier, &unseen) => match never {},
+        never = block::read(old_blocks, earlier, &ignored_progress) => match never {},
     };
     written.map_err(|error| Error::io(place, "write extent map", error))?;
     described
 }
 
-/// Reads what has changed in a volume since the last time, and keeps the checksums beside its files. What is then
-/// described or compared without delay, the volume itself or a new snapshot of it, need not be read again. `state` is the
-/// present one. If this fails, all is read.
+/// Updates the checksum cache beside the files of a volume, reading only the files that have changed. A description or
+/// comparison of the volume, or of a new snapshot of it, then need not read unchanged files. `state` must be the
+/// current state. After a failure there is no cache, and all files are read.
 pub async fn remember(state: State) -> Result<(), Error> {
     remember_until(state, pending()).await
 }
 
-/// Like [`remember`], but fails once `stop` completes. Unlike a dropped call, it returns only when it has closed all files.
+/// Like [`remember`], but fails once `stop` completes. Unlike a dropped call, it returns only when it has closed all
+/// files.
 pub async fn remember_until(state: State, stop: impl Future<Output = ()>) -> Result<(), Error> {
     let volume = state.view.volume().to_owned();
     let place = state.view.volume().display().to_string();
     let directory = volume.clone();
-    let next = spawn_blocking("open checksums", move || Next::begin(&directory)).await?;
-    let Next { kept, settled, file } = next.map_err(|error| Error::io(&place, "open checksums", error))?;
+    let next = spawn_blocking("open checksums", move || NewCache::begin(&directory)).await?;
+    let NewCache { kept, settled, file } = next.map_err(|error| Error::io(&place, "open checksums", error))?;
     let mut file = tokio::fs::File::from_std(file);
     let options = Options { next: Some((kept, settled)), ..Options::default() };
     let done = describe_with(state, options, &mut file, stop).await;
     // Waits for a write that is in progress.
     drop(file.into_std().await);
     if done.is_err() {
-        // Half of them would only take space.
+        // An incomplete cache is unusable and would only take space.
         let removed = spawn_blocking("remove checksums", move || describe::remove(&volume)).await?;
         removed.map_err(|error| Error::io(place, "remove checksums", error))?;
     }
@@ -252,14 +253,14 @@ async fn describe_with(
 ) -> Result<(), Error> {
     let (blocks, made) = block::channel();
     let place = state.view.volume().display().to_string();
-    let unseen = Progress::new();
+    let ignored_progress = Progress::new();
     let describe =
         spawn_blocking("describe volume", move || describe::describe(&state, options, block::Writer::new(blocks)));
     let write = async {
         tokio::select! {
             biased;
             () = stop => Err(io::ErrorKind::Interrupted.into()),
-            written = block::write(made, out, &unseen) => written,
+            written = block::write(made, out, &ignored_progress) => written,
         }
     };
     let (described, written) = tokio::join!(describe, write);
@@ -283,14 +284,14 @@ pub async fn is_same(one: State, other: State) -> Result<bool, Error> {
     compared.map_err(|error| Error::io(place, "compare volumes", error))
 }
 
-/// About how many bytes a state has, and the size of its disk or ISO image.
+/// Returns the approximate number of bytes in a state, and the size of its disk or ISO image.
 pub async fn measure(state: State) -> Result<(u64, Option<u64>), Error> {
     let place = state.view.volume().display().to_string();
     let measured = spawn_blocking("measure volume", move || compare::measure(&state.view)).await?;
     measured.map_err(|error| Error::io(place, "measure volume", error))
 }
 
-/// About how many bytes it takes to send a state. This reads only samples of large files. A dropped call stops reading, and
+/// Estimates the bytes needed to send a state, reading only samples of large files. A dropped call stops reading, and
 /// releases `held` once it has closed all files.
 pub async fn estimate(baseline: Baseline, state: State, held: impl Send + 'static) -> Result<u64, Error> {
     let place = state.view.volume().display().to_string();

@@ -29,7 +29,7 @@ pub(super) struct Packer<'a> {
 }
 
 impl Packer<'_> {
-    /// The record of another name of a file that was written already.
+    /// Returns a hard link record if the file was already written under another name.
     pub(super) fn link(&mut self, path: &Path, found: &Attributes) -> Option<Record> {
         if found.links < 2 || found.kind == NodeKind::Dir {
             return None;

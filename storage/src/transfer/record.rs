@@ -23,13 +23,13 @@ use std::os::unix::ffi::OsStrExt;
 use super::block::{Reader, Writer, bad};
 use crate::confined::NodeKind;
 
-const NAME: usize = 255;
-const PATH: usize = crate::confined::MAX_PATH;
-const TARGET: usize = 4095;
-const XATTRS: usize = 1024;
+const MAX_NAME: usize = 255;
+const MAX_PATH: usize = crate::confined::MAX_PATH;
+const MAX_LINK_TARGET: usize = 4095;
+const MAX_XATTRS: usize = 1024;
 /// The kernel's limit.
-const XATTR: usize = 64 << 10;
-const XATTRS_BYTES: usize = 1 << 20;
+const MAX_XATTR_VALUE: usize = 64 << 10;
+const MAX_XATTRS_BYTES: usize = 1 << 20;
 
 /// Metadata of an entry.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
@@ -68,11 +68,11 @@ pub(super) struct Run {
 /// What follows a run.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Part {
-    /// Its data.
+    /// The run's data.
     Data,
     /// Nothing: this part of the file has become a hole.
     Hole,
-    /// Nothing: it only says how many bytes of the file are the same.
+    /// Nothing: the run only reports the number of unchanged bytes, as progress.
     Same,
 }
 
@@ -91,7 +91,7 @@ impl Run {
         Run { offset: SAME, length }
     }
 
-    /// The run without its mark, and what that means.
+    /// Splits a run into its plain offset and length, and the kind that its offset encodes.
     pub(super) fn unmarked(self) -> (Self, Part) {
         let part = match self.offset {
             SAME => Part::Same,
@@ -130,7 +130,7 @@ impl Record {
             }
             Record::Symlink(meta, target) => {
                 meta.write(b'L', out)?;
-                text(out, target, TARGET)
+                text(out, target, MAX_LINK_TARGET)
             }
             Record::Special(meta, kind, device) => {
                 meta.write(b'S', out)?;
@@ -139,12 +139,12 @@ impl Record {
             }
             Record::HardLink { name, existing } => {
                 out.put(b"H")?;
-                text(out, name, NAME)?;
-                text(out, existing, PATH)
+                text(out, name, MAX_NAME)?;
+                text(out, existing, MAX_PATH)
             }
             Record::Keep(name) => {
                 out.put(b"K")?;
-                text(out, name, NAME)
+                text(out, name, MAX_NAME)
             }
             Record::Patch(meta, size) => {
                 meta.write(b'P', out)?;
@@ -164,7 +164,7 @@ impl Record {
             b'F' => Record::File(Meta::read(input)?, number(input)?),
             b'L' => {
                 let meta = Meta::read(input)?;
-                let target = read_text(input, TARGET)?;
+                let target = read_text(input, MAX_LINK_TARGET)?;
                 if target.is_empty() || target.contains(&0) {
                     return Err(bad("contains a link with an invalid target"));
                 }
@@ -178,7 +178,7 @@ impl Record {
             }
             b'H' => {
                 let name = name(input)?;
-                let existing = read_text(input, PATH)?;
+                let existing = read_text(input, MAX_PATH)?;
                 if existing.split(|byte| *byte == b'/').all(is_name) {
                     Record::HardLink { name, existing }
                 } else {
@@ -209,42 +209,42 @@ fn special(kind: NodeKind) -> Option<u8> {
 impl Meta {
     fn write(&self, tag: u8, out: &mut Writer) -> io::Result<()> {
         out.put(&[tag])?;
-        text(out, &self.name, NAME)?;
+        text(out, &self.name, MAX_NAME)?;
         for number in [self.mode, self.uid, self.gid] {
             out.put(&number.to_le_bytes())?;
         }
         out.put(&self.modified.0.to_le_bytes())?;
         out.put(&self.modified.1.to_le_bytes())?;
         let bytes: usize = self.xattrs.iter().map(|(name, value)| name.len() + value.len()).sum();
-        if self.xattrs.len() > XATTRS || bytes > XATTRS_BYTES {
+        if self.xattrs.len() > MAX_XATTRS || bytes > MAX_XATTRS_BYTES {
             return Err(bad("cannot represent this many extended attributes on one entry"));
         }
         out.put(&u32::try_from(self.xattrs.len()).unwrap_or(u32::MAX).to_le_bytes())?;
         for (name, value) in &self.xattrs {
-            text(out, name, NAME)?;
-            text(out, value, XATTR)?;
+            text(out, name, MAX_NAME)?;
+            text(out, value, MAX_XATTR_VALUE)?;
         }
         Ok(())
     }
 
     fn read(input: &mut Reader) -> io::Result<Self> {
         let name = name(input)?;
-        let mode = small(input)?;
-        let uid = small(input)?;
-        let gid = small(input)?;
-        let modified = (i64::from_le_bytes(number(input)?.to_le_bytes()), small(input)?);
+        let mode = read_u32(input)?;
+        let uid = read_u32(input)?;
+        let gid = read_u32(input)?;
+        let modified = (i64::from_le_bytes(number(input)?.to_le_bytes()), read_u32(input)?);
         // The highest id means "unchanged" to chown.
         if mode > 0o7777 || uid == u32::MAX || gid == u32::MAX || modified.1 >= 1_000_000_000 {
             return Err(bad("contains an invalid mode, owner or time"));
         }
-        let count = small(input)? as usize;
+        let count = read_u32(input)? as usize;
         let mut xattrs = Vec::new();
         let mut bytes = 0;
         for _ in 0..count {
-            let name = read_text(input, NAME)?;
-            let value = read_text(input, XATTR)?;
+            let name = read_text(input, MAX_NAME)?;
+            let value = read_text(input, MAX_XATTR_VALUE)?;
             bytes += name.len() + value.len();
-            if name.is_empty() || name.contains(&0) || bytes > XATTRS_BYTES || count > XATTRS {
+            if name.is_empty() || name.contains(&0) || bytes > MAX_XATTRS_BYTES || count > MAX_XATTRS {
                 return Err(bad("contains invalid extended attributes"));
             }
             xattrs.push((name, value));
@@ -254,25 +254,25 @@ impl Meta {
 }
 
 fn name(input: &mut Reader) -> io::Result<Vec<u8>> {
-    let name = read_text(input, NAME)?;
+    let name = read_text(input, MAX_NAME)?;
     if is_name(&name) { Ok(name) } else { Err(bad("contains an invalid name")) }
 }
 
 fn is_name(name: &[u8]) -> bool {
-    let plain = !name.is_empty() && name.len() <= NAME && name != b"." && name != b"..";
+    let plain = !name.is_empty() && name.len() <= MAX_NAME && name != b"." && name != b"..";
     plain && !name.iter().any(|byte| matches!(byte, 0 | b'/'))
 }
 
-fn text(out: &mut Writer, text: &[u8], most: usize) -> io::Result<()> {
-    let length = u32::try_from(text.len()).ok().filter(|_| text.len() <= most);
-    let length = length.ok_or_else(|| bad(&format!("cannot represent a field of more than {most} bytes")))?;
+fn text(out: &mut Writer, text: &[u8], max_length: usize) -> io::Result<()> {
+    let length = if text.len() <= max_length { u32::try_from(text.len()).ok() } else { None };
+    let length = length.ok_or_else(|| bad(&format!("cannot represent a field of more than {max_length} bytes")))?;
     out.put(&length.to_le_bytes())?;
     out.put(text)
 }
 
-fn read_text(input: &mut Reader, most: usize) -> io::Result<Vec<u8>> {
-    let length = small(input)? as usize;
-    if length > most {
+fn read_text(input: &mut Reader, max_length: usize) -> io::Result<Vec<u8>> {
+    let length = read_u32(input)? as usize;
+    if length > max_length {
         return Err(bad("contains a string that is too long"));
     }
     input.bytes(length)
@@ -284,7 +284,7 @@ fn byte(input: &mut Reader) -> io::Result<u8> {
     Ok(byte[0])
 }
 
-pub(super) fn small(input: &mut Reader) -> io::Result<u32> {
+pub(super) fn read_u32(input: &mut Reader) -> io::Result<u32> {
     let mut bytes = [0; 4];
     input.exact(&mut bytes)?;
     Ok(u32::from_le_bytes(bytes))

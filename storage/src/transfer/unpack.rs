@@ -1,7 +1,7 @@
-//! Makes a tree what the records of a stream say. Blocks.
+//! Applies the records of a stream to a tree. Does blocking I/O.
 //!
-//! Directories stay open on the way down and get their attributes on the way up: each new entry changes their times, and
-//! would inherit a default ACL or a set-gid bit.
+//! Directories stay open on the way down and get their attributes on the way up: each new entry changes their times,
+//! and would inherit a default ACL or a set-gid bit.
 
 mod content;
 mod former;
@@ -23,7 +23,7 @@ use crate::image::pack::{Loss, is_unsupported_xattr};
 use crate::properties::{self, NewSubvolumes, Properties};
 use crate::{Attached, Error, Progress};
 use content::Target;
-use former::soften;
+use former::clear_attributes;
 
 /// Checks that nothing follows the tree.
 pub(super) fn end(mut input: Reader) -> io::Result<()> {
@@ -33,7 +33,7 @@ pub(super) fn end(mut input: Reader) -> io::Result<()> {
     }
 }
 
-/// Makes a state what the changes in the stream say. Everything that these do not name is removed.
+/// Applies the changes in a stream to a state. Entries that the stream does not name are removed.
 pub(super) fn changes(place: &str, into: &Attached, mut input: Reader, progress: &Progress) -> Result<(), Error> {
     let failed = |error| Error::io(place, "open directory", error);
     let root = Tree::open(into.volume()).map_err(failed)?.forced();
@@ -52,24 +52,24 @@ fn names(tree: &Tree) -> io::Result<BTreeSet<OsString>> {
 }
 
 /// A directory that is being filled.
-struct Open {
+struct OpenDirectory {
     tree: Tree,
     meta: Meta,
-    /// Entries of the state before that no record has named yet. They go when the directory is complete.
+    /// Entries of the previous state that no record has named yet. They are removed when the directory is complete.
     left: BTreeSet<OsString>,
 }
 
 struct Unpacker<'a> {
     place: &'a str,
     root: &'a Tree,
-    /// As in [`Open`].
+    /// Like [`OpenDirectory::left`], for the root directory.
     left: BTreeSet<OsString>,
     /// The directories from the root to the current one.
-    open: Vec<Open>,
+    open: Vec<OpenDirectory>,
     entries: u64,
     /// Whether the file system has refused an attribute, which is logged once.
     xattr_refused: bool,
-    /// Files with several names that one record has kept: another one means a file of its own.
+    /// Hard-linked files that a record has kept. A second `Keep` record for the same inode gets a separate copy.
     kept: HashSet<(u64, u64)>,
     subvolumes: NewSubvolumes,
     /// The disk or ISO image of the state, and its size.
@@ -85,9 +85,19 @@ impl<'a> Unpacker<'a> {
         disk: Option<(&'a Path, u64)>,
         progress: &'a Progress,
     ) -> Self {
-        let (open, kept) = Default::default();
         let subvolumes = NewSubvolumes::of(root);
-        Unpacker { place, root, left, open, entries: 0, xattr_refused: false, kept, subvolumes, disk, progress }
+        Unpacker {
+            place,
+            root,
+            left,
+            open: Vec::new(),
+            entries: 0,
+            xattr_refused: false,
+            kept: HashSet::new(),
+            subvolumes,
+            disk,
+            progress,
+        }
     }
 
     /// Reads the records of one tree.
@@ -173,7 +183,7 @@ impl<'a> Unpacker<'a> {
         let enter = || -> io::Result<(Tree, BTreeSet<OsString>)> {
             let stays = had && directory.stat(name)?.kind == NodeKind::Dir;
             if stays {
-                soften(&directory.node(name)?)?;
+                clear_attributes(&directory.node(name)?)?;
             } else {
                 if had {
                     directory.remove(name)?;
@@ -190,12 +200,12 @@ impl<'a> Unpacker<'a> {
             Ok((tree, left))
         };
         let (tree, left) = self.entry_context(&meta.name, enter())?;
-        self.open.push(Open { tree, meta, left });
+        self.open.push(OpenDirectory { tree, meta, left });
         Ok(())
     }
 
     fn leave(&mut self) -> Result<(), Error> {
-        let Some(Open { tree, meta, left }) = self.open.pop() else {
+        let Some(OpenDirectory { tree, meta, left }) = self.open.pop() else {
             return self.stream_context(Err(bad("leaves its tree")));
         };
         self.remove_rest(&tree, &left)?;
@@ -206,7 +216,7 @@ impl<'a> Unpacker<'a> {
         let new = self.path(name);
         self.check(name)?;
         let existing = Path::new(OsStr::from_bytes(existing));
-        // A state that is changed has stamps of ours, and the guest would see one under its new name.
+        // The state contains this host's stamp files, and a hard link would expose one to the guest.
         if STAMPS.iter().any(|stamp| existing == Path::new(stamp)) {
             return self.stream_context(Err(bad("contains a hard link to a stamp")));
         }
@@ -232,7 +242,7 @@ impl<'a> Unpacker<'a> {
         self.entry_context(name, removed.and_then(|()| make(directory, new)))
     }
 
-    /// A stream must not bring stamps of its own.
+    /// Refuses the name of a stamp file, which a stream must not contain.
     fn check(&self, name: &[u8]) -> Result<(), Error> {
         let ours = self.open.is_empty() && STAMPS.iter().any(|stamp| stamp.as_bytes() == name);
         if ours { self.stream_context(Err(bad("contains a stamp"))) } else { Ok(()) }
@@ -251,13 +261,13 @@ impl<'a> Unpacker<'a> {
         self.check_protection(meta, Properties::decode(&meta.xattrs).apply(&node))
     }
 
-    /// Takes the result of setting an entry's flags: whether it has those that protect it.
+    /// Checks the result of setting an entry's flags, which is `false` if its protection could not be stored.
     fn check_protection(&mut self, meta: &Meta, stored: io::Result<bool>) -> Result<(), Error> {
-        if self.entry_context(&meta.name, stored)? { Ok(()) } else { self.lose(meta, Loss::Protection) }
+        if self.entry_context(&meta.name, stored)? { Ok(()) } else { self.handle_loss(meta, Loss::Protection) }
     }
 
     /// Accepts that the pool cannot store an attribute of an entry, unless its original is about to be deleted.
-    fn lose(&mut self, meta: &Meta, loss: Loss<'_>) -> Result<(), Error> {
+    fn handle_loss(&mut self, meta: &Meta, loss: Loss<'_>) -> Result<(), Error> {
         if self.progress.is_move() {
             return Err(loss.refusal(self.place, &self.path(&meta.name)));
         }
@@ -267,13 +277,13 @@ impl<'a> Unpacker<'a> {
         Ok(())
     }
 
-    /// Returns the mode that goes with the attributes that could be stored.
+    /// Sets the extended attributes of an entry. Returns its mode, restricted if an ACL could not be stored.
     fn set_xattrs(&mut self, meta: &Meta, set: &mut dyn FnMut(&OsStr, &[u8]) -> io::Result<()>) -> Result<u32, Error> {
         let mut mode = meta.mode;
         for (name, value) in meta.xattrs.iter().filter(|(name, _)| super::is_sent_xattr(name)) {
             match set(OsStr::from_bytes(name), value) {
                 Err(error) if is_unsupported_xattr(name, &error) => {
-                    self.lose(meta, Loss::Xattr(name))?;
+                    self.handle_loss(meta, Loss::Xattr(name))?;
                     mode &= acl::mode_limit(name, value);
                 }
                 other => self.entry_context(&meta.name, other)?,

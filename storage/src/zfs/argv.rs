@@ -7,23 +7,23 @@ use basalt_runtime::{Invocation, fs};
 
 use super::names::{Dataset, text};
 
-const QUICK: Duration = Duration::from_secs(60);
-/// Scans devices, writes labels, replays logs.
-const POOL: Duration = Duration::from_secs(180);
-/// Frees blocks while others write.
-const DESTROY: Duration = Duration::from_secs(300);
-/// A whole volume, over a slow connection.
-const STREAM: Duration = Duration::from_secs(7 * 24 * 3600);
+const QUICK_DEADLINE: Duration = Duration::from_secs(60);
+/// Deadline for `zpool` commands, which scan devices, write labels and replay logs.
+const POOL_DEADLINE: Duration = Duration::from_secs(180);
+/// Deadline for commands that free blocks while other writers are active.
+const DESTROY_DEADLINE: Duration = Duration::from_secs(300);
+/// Deadline for sending a whole volume over a slow connection.
+const STREAM_DEADLINE: Duration = Duration::from_secs(7 * 24 * 3600);
 
 /// A property and its value.
 pub(super) type Property<'a> = (&'a str, &'a str);
 
 fn zfs(verb: &str) -> Invocation {
-    Invocation::new("zfs").arg(verb).deadline(QUICK)
+    Invocation::new("zfs").arg(verb).deadline(QUICK_DEADLINE)
 }
 
 fn zpool(verb: &str) -> Invocation {
-    Invocation::new("zpool").arg(verb).deadline(POOL)
+    Invocation::new("zpool").arg(verb).deadline(POOL_DEADLINE)
 }
 
 fn options(invocation: Invocation, flag: &str, properties: &[Property<'_>]) -> Invocation {
@@ -43,7 +43,7 @@ pub(super) fn ping() -> Invocation {
 }
 
 pub(super) fn health(pool: &str) -> Invocation {
-    Invocation::new("zpool").args(["list", "-H", "-o", "health", pool]).deadline(QUICK)
+    Invocation::new("zpool").args(["list", "-H", "-o", "health", pool]).deadline(QUICK_DEADLINE)
 }
 
 pub(super) fn create_pool(flavour: Flavour, pool: &str, vdev: &Path, stamps: &[Property<'_>]) -> Invocation {
@@ -62,13 +62,13 @@ pub(super) fn create_pool(flavour: Flavour, pool: &str, vdev: &Path, stamps: &[P
     command.arg(pool).arg(text(vdev))
 }
 
-/// `directory` holds the pool's file or device, or links to it. Without `force`, ZFS refuses a zpool that a host with another
-/// ID has not exported.
+/// `directory` holds the pool's file or device, or links to it. Without `force`, ZFS refuses a zpool that a host with
+/// another ID has not exported.
 pub(super) fn import_pool(flavour: Flavour, pool: &str, directory: &Path, force: bool) -> Invocation {
     let command = zpool("import").args(force.then_some("-f")).args(["-o", "cachefile=none", "-d"]).arg(text(directory));
     match flavour {
         Flavour::Kernel => command.args(["-N", pool]),
-        // It has no -N, but mounts none of our datasets by itself, because all are `noauto`.
+        // zfs-fuse has no `-N`, but mounts none of our datasets by itself, because all are `noauto`.
         Flavour::Fuse => command.arg(pool),
     }
 }
@@ -89,11 +89,11 @@ pub(super) fn expand_pool(pool: &str, vdev: &Path) -> Invocation {
 /// Datasets whose properties are read.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Scope {
-    /// The named one alone.
+    /// Only the named dataset.
     One,
-    /// Its children too, without their snapshots: there may be thousands.
+    /// The dataset and its children, without their snapshots, of which there may be thousands.
     Children,
-    /// All below it.
+    /// The dataset and all its descendants and snapshots.
     All,
 }
 
@@ -127,7 +127,7 @@ pub(super) fn clone_unmounted(snapshot: &str, dataset: &str, properties: &[Prope
     options(command, "-o", properties).args([snapshot, dataset])
 }
 
-/// A sparse disk without partitions: those of a guest are not for the host.
+/// Creates a sparse zvol. `volmode=dev` hides the guest's partitions from the host.
 pub(super) fn create_disk(name: &str, size: u64, block: Option<u64>) -> Invocation {
     let command = zfs("create").args(["-s", "-V"]).arg(size.to_string()).args(["-o", "volmode=dev"]);
     let command = match block {
@@ -166,7 +166,7 @@ pub(super) fn snapshot_with(snapshot: &str, property: Property<'_>) -> Invocatio
 
 /// Rolls the dataset back to its newest snapshot.
 pub(super) fn rollback(snapshot: &str) -> Invocation {
-    zfs("rollback").arg(snapshot).deadline(DESTROY)
+    zfs("rollback").arg(snapshot).deadline(DESTROY_DEADLINE)
 }
 
 /// Renames a dataset with all below it, or a snapshot with that of the disk.
@@ -185,13 +185,13 @@ pub(super) fn unmount(dataset: &str) -> Invocation {
 
 /// Destroys the dataset with its snapshots and everything below it, but never with clones of them.
 pub(super) fn destroy(dataset: &str) -> Invocation {
-    zfs("destroy").args(["-r", dataset]).deadline(DESTROY)
+    zfs("destroy").args(["-r", dataset]).deadline(DESTROY_DEADLINE)
 }
 
-/// Sends a snapshot, or the changes since an earlier one. Data stay compressed. Those of an encrypted dataset are sent in
-/// clear text, as the receiver has another key.
+/// Sends a snapshot, or the changes since an earlier one. Data stay compressed. Those of an encrypted dataset are sent
+/// in clear text, as the receiver has another key.
 pub(super) fn send(base: Option<&str>, point: &str) -> Invocation {
-    let command = zfs("send").arg("-c").deadline(STREAM);
+    let command = zfs("send").arg("-c").deadline(STREAM_DEADLINE);
     match base {
         Some(base) => command.args(["-i", base, point]),
         None => command.arg(point),
@@ -200,27 +200,28 @@ pub(super) fn send(base: Option<&str>, point: &str) -> Invocation {
 
 /// Sends the changes since an earlier snapshot without optional features, so with the fewest kinds of records.
 pub(super) fn send_plain(base: &str, point: &str) -> Invocation {
-    zfs("send").args(["-i", base, point]).deadline(STREAM)
+    zfs("send").args(["-i", base, point]).deadline(STREAM_DEADLINE)
 }
 
 /// Sends the rest of a stream that was cut off.
 pub(super) fn send_rest(token: &str) -> Invocation {
-    zfs("send").args(["-t", token]).deadline(STREAM)
+    zfs("send").args(["-t", token]).deadline(STREAM_DEADLINE)
 }
 
-/// Prints what a token stands for.
+/// Prints the contents of a resume token.
 pub(super) fn explain(token: &str) -> Invocation {
     zfs("send").args(["-n", "-v", "-t", token])
 }
 
-/// Receives a stream as this snapshot. What has come of one that is cut off is kept. With an origin, the dataset is new and
-/// begins as a clone of it. What the stream says of the properties `refused` has no effect.
+/// Receives a stream as this snapshot, and keeps the partial state if the stream is cut off. With an origin, the
+/// dataset is created as a clone of it. The properties in `refused` are not taken from the stream.
 pub(super) fn receive(
     snapshot: &str,
     origin: Option<&str>,
-    (properties, refused): (&[Property<'_>], &[&str]),
+    properties: &[Property<'_>],
+    refused: &[&str],
 ) -> Invocation {
-    let command = options(zfs("receive").args(["-s", "-u"]), "-o", properties).deadline(STREAM);
+    let command = options(zfs("receive").args(["-s", "-u"]), "-o", properties).deadline(STREAM_DEADLINE);
     let command = refused.iter().fold(command, |command, property| command.args(["-x", property]));
     match origin {
         Some(origin) => command.arg("-o").arg(format!("origin={origin}")),
@@ -229,7 +230,7 @@ pub(super) fn receive(
     .arg(snapshot)
 }
 
-/// Drops what has come of a stream that was cut off.
+/// Discards the partial state of an interrupted receive.
 pub(super) fn abandon(dataset: &str) -> Invocation {
     zfs("receive").args(["-A", dataset])
 }
@@ -244,7 +245,7 @@ pub(super) enum Flavour {
 }
 
 impl Flavour {
-    /// The kernel's, if its control device exists.
+    /// Selects the kernel implementation if its control device exists.
     pub(super) fn detect() -> Self {
         if fs::exists("/dev/zfs") { Flavour::Kernel } else { Flavour::Fuse }
     }
@@ -295,8 +296,8 @@ mod tests {
             send_plain("p/instances/i@kept-k", "p/instances/i@snap-t"),
             send_rest("1-a"),
             explain("1-a"),
-            receive("p/views/v@snap-s", None, (&[("canmount", "noauto")], &["sharenfs"])),
-            receive("p/views/v@snap-t", Some("p/instances/i@snap-s"), (&[], &[])),
+            receive("p/views/v@snap-s", None, &[("canmount", "noauto")], &["sharenfs"]),
+            receive("p/views/v@snap-t", Some("p/instances/i@snap-s"), &[], &[]),
             abandon("p/instances/i"),
         ];
         let found: String = all.iter().map(|command| format!("{} {:?}\n", command, command.deadline)).collect();

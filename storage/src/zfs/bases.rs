@@ -1,11 +1,11 @@
-//! Bases: the states of disks at their last backup, which ZFS needs to tell what has changed since.
+//! Backup bases: snapshots of disks at their last backup, which ZFS needs to report what has changed since.
 //!
 //! ```text
 //!   <id>@snap-S --keep--> with basalt:base=<series> --remove--> <id>@kept-* --release--> no property --> destroyed
 //! ```
-//! **Failure.** Each step is one command. A hidden snapshot without the property, or outside `instances`, is garbage for the
-//! next sweep. A missing or outdated base only costs a complete read: an extent map is used with no other snapshot than the
-//! one that it was made of.
+//! **Failure.** Each step is one command. A hidden snapshot without the property, or outside `instances`, is removed by
+//! the next sweep. A missing or outdated base only costs a complete read, because an extent map is used only with the
+//! snapshot that it was made from.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -24,10 +24,10 @@ use super::{ZfsStore, argv};
 use crate::changed_blocks::{ChangedBlocks, Touched};
 use crate::{Error, Space, TreeView, disk};
 
-/// The object that holds the data of a zvol. That of a file is its inode number.
+/// The number of the ZFS object that holds a zvol's data. For a file, it is the inode number.
 const ZVOL_OBJECT: u64 = 1;
-/// Bases are released if less than this fraction of the pool is free: guests need the space more.
-const SCARCE: u64 = 10;
+/// Bases are released if less than one part in this many of the pool is free, so that guests get the space.
+const MIN_FREE_DIVISOR: u64 = 10;
 
 #[derive(Debug)]
 struct Base {
@@ -35,7 +35,7 @@ struct Base {
     series: Option<VolumeId>,
     /// Creation time, as a transaction number of the pool.
     at: u64,
-    /// Bytes that only it holds.
+    /// Bytes that only this snapshot references.
     used: u64,
 }
 
@@ -58,7 +58,7 @@ impl ZfsStore {
         if lacks_bases { Ok(Vec::new()) } else { self.bases(&self.names.volume(id).name).await }
     }
 
-    /// Bytes of a volume that are not its user's.
+    /// Returns the bytes that a volume's hidden bases use, which do not count as the volume's usage.
     pub(super) async fn used_by_bases(&self, id: VolumeId) -> Result<u64, Error> {
         Ok(self.bases_of(id).await?.iter().filter(|base| names::is_hidden(&base.name)).map(|base| base.used).sum())
     }
@@ -105,7 +105,7 @@ impl ZfsStore {
         spawn_blocking("look for disk", look).await?.map_err(|error| self.io("look for disk", error))
     }
 
-    /// The number by which ZFS knows the state of a snapshot.
+    /// Returns ZFS's own `guid` property of a snapshot.
     async fn zfs_guid(&self, snapshot: &str) -> Result<u64, Error> {
         let found = self.zfs.get(snapshot, &["guid"]).await?.and_then(|found| found.bytes("guid"));
         found.ok_or_else(|| Error::not_found(format!("snapshot {snapshot}")))
@@ -158,14 +158,15 @@ impl ZfsStore {
     }
 
     pub(super) async fn release_bases_if_full(&self, Space { total, used }: Space) {
-        if total - used < total / SCARCE
+        if total - used < total / MIN_FREE_DIVISOR
             && let Err(error) = self.release_other_bases(&BTreeSet::new()).await
         {
             tracing::warn!(pool = self.zfs.place, %error, "cannot release the bases of backups");
         }
     }
 
-    /// Releases the bases of a volume that gets other content. One that stays takes space, but blocks nothing.
+    /// Releases the bases of a volume whose content is replaced. Failures are only logged: a leftover base only takes
+    /// space.
     pub(super) async fn release_bases_of(&self, id: VolumeId) {
         let release = async {
             for base in self.bases_of(id).await? {

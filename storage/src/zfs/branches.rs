@@ -19,13 +19,12 @@ pub(super) struct UserSnapshot {
     /// Creation time, as a transaction number of the pool.
     pub(super) at: u64,
     pub(super) used: u64,
-    /// Whether it is the last snapshot of the volume's own dataset.
+    /// Whether this is the newest snapshot of the volume's current dataset.
     pub(super) newest: bool,
-    /// Whether it holds the state of a disk that is a zvol.
+    /// Whether the snapshot includes a zvol.
     pub(super) has_zvol: bool,
-    /// Whether its state stays as a [base](super::bases) when it is removed.
+    /// Whether the snapshot is kept as a [backup base](super::bases) when it is removed.
     pub(super) is_base: bool,
-    /// Name of its state.
     pub(super) guid: Guid,
 }
 
@@ -40,7 +39,7 @@ impl UserSnapshot {
 pub(super) struct UnfinishedChange<'a> {
     store: &'a ZfsStore,
     id: VolumeId,
-    /// Held while another dataset becomes the volume.
+    /// Held while the volume's dataset is exchanged for another one.
     _guard: Option<MutexGuard<'a, ()>>,
 }
 
@@ -68,7 +67,7 @@ impl ZfsStore {
         if !is_unfinished() {
             return Ok(());
         }
-        // Users may read files of the volume at any time. That must not revert a change in progress.
+        // Wait for a running exchange: users may read files at any time, which must not revert a change in progress.
         let _guard = self.exchanging.lock().await;
         if !is_unfinished() {
             return Ok(());
@@ -89,11 +88,11 @@ impl ZfsStore {
 
     /// Turns the next branch into the volume.
     pub(super) async fn promote_next(&self, id: VolumeId) -> Result<(), Error> {
-        self.take_place(&self.names.next(id), &self.names.volume(id)).await
+        self.move_into_place(&self.names.next(id), &self.names.volume(id)).await
     }
 
-    /// Gives an unmounted dataset the name and the mount point of another one, which does not exist.
-    pub(super) async fn take_place(&self, dataset: &Dataset, place: &Dataset) -> Result<(), Error> {
+    /// Gives an unmounted dataset the name and the mount point of `place`, which must not exist.
+    pub(super) async fn move_into_place(&self, dataset: &Dataset, place: &Dataset) -> Result<(), Error> {
         let mount = names::text(&place.mount);
         self.zfs.run("name mount point", argv::set(&dataset.name, ("mountpoint", &mount))).await?;
         // zfs-fuse may have mounted it.
@@ -109,7 +108,7 @@ impl ZfsStore {
                     self.unfinished().insert(id);
                     self.recover(id).await?;
                 }
-                // This only costs space: not worth failing for.
+                // A failure only wastes space, so it does not keep the pool from opening.
                 Some(number) => {
                     if let Err(error) = self.shrink(id, &self.names.branch(id, number)).await {
                         tracing::warn!(volume = %id, %error, "cannot remove the volume's old content");
@@ -141,7 +140,7 @@ impl ZfsStore {
     }
 
     /// A branch number that is higher than all others of the volume.
-    pub(super) async fn free_branch(&self, id: VolumeId) -> Result<u64, Error> {
+    pub(super) async fn next_branch_number(&self, id: VolumeId) -> Result<u64, Error> {
         let own = self.all_branches().await?.into_iter().filter(|branch| branch.0 == id);
         Ok(own.filter_map(|(_, number)| number).max().map_or(1, |number| number + 1))
     }
@@ -166,7 +165,10 @@ impl ZfsStore {
                 let used: u64 = [Some(found), disk].into_iter().flatten().filter_map(|found| found.bytes("used")).sum();
                 // Branches with another epoch belong to a volume that replaces this one, or was replaced by it.
                 let valid = own || (name.starts_with(&branch) && epoch(&dataset) == epoch(&volume));
-                let id = names::parse_user_snapshot(name).filter(|_| !names::is_disk(name))?;
+                let id = names::parse_user_snapshot(name)?;
+                if names::is_disk(name) {
+                    return None;
+                }
                 let guid: Guid = found.local(GUID).and_then(|guid| guid.parse().ok()).unwrap_or(id.into());
                 valid.then_some(UserSnapshot {
                     id,
@@ -212,7 +214,7 @@ impl ZfsStore {
             Ok(()) => Ok(false),
             Err(error) if is_missing(&error) => Ok(false),
             Err(error) if has_clones(error.stderr()) => {
-                self.give_up_space(&dataset.name).await?;
+                self.release_reservations(&dataset.name).await?;
                 self.zfs.rename("move volume to deleted", &dataset.name, &self.names.new_deleted()).await?;
                 Ok(true)
             }
@@ -227,7 +229,7 @@ impl ZfsStore {
         let _writing = self.origins.write().await;
         loop {
             let mut all = self.zfs.get_all(&self.names.root, &["origin", EPOCH, BASE]).await?;
-            // Disks are cloned, and go, together with their volumes.
+            // Ignore zvols, which are cloned and destroyed together with their volumes.
             all.retain(|name, _| !names::is_disk(name));
             let gone = Garbage::of(&all, &self.names.root);
             if gone.datasets.is_empty() && gone.snapshots.is_empty() {
@@ -265,7 +267,7 @@ impl Garbage {
             .filter_map(|name| name.split('@').next())
             .collect();
         // While a volume is restored or replaced, the next branch counts as the volume too. Branches with another epoch
-        // belong to a volume that was replaced, or never came.
+        // belong to a volume that was replaced or was never completed.
         let epoch = |name: &str| all.get(name).map(|found| found.local(EPOCH));
         let has_volume = |branch: &str, id: VolumeId| {
             [format!("{root}/instances/{id}"), format!("{root}/branches/{id}.next")]

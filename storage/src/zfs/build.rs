@@ -1,6 +1,6 @@
 //! Volumes that are built state by state. Each is a dataset in `views`, mounted there, with its snapshots. Once it is
-//! complete it is renamed, and then it is the volume: a new one, or one that [replaces](super::place) or refreshes another.
-//! Volumes that [follow](super::follow) another one are different.
+//! complete it is renamed, and then it is the volume: a new one, or one that [replaces](super::place) or refreshes
+//! another. Volumes that [follow](super::follow) another one are different.
 
 use async_trait::async_trait;
 use basalt_model::SnapshotId;
@@ -26,17 +26,17 @@ pub(super) struct ZfsBuild {
     pub(super) store: ZfsStore,
     pub(super) to: NewVolume,
     pub(super) dataset: Dataset,
-    /// For a volume that exists, and keeps its snapshots: the one that this begins with.
+    /// For a refresh of an existing volume: the snapshot that the build starts from.
     pub(super) base: Option<UserSnapshot>,
     /// Whether the dataset exists.
     pub(super) begun: bool,
-    /// Whether its disk will be a zvol.
+    /// Whether the volume's disk will be a zvol.
     pub(super) makes_zvol: bool,
-    /// Whether the limit on its files is in effect.
+    /// Whether the size limit is already set on the dataset.
     pub(super) is_limited: bool,
-    /// What is left of a stream that was cut off.
+    /// Where the last native stream was interrupted, if it was.
     pub(super) cut: Option<Cut>,
-    /// Has the dataset removed, unless it has become the volume.
+    /// Destroys the dataset on drop, unless it has become the volume.
     pub(super) lease: Lease,
 }
 
@@ -76,7 +76,7 @@ impl ZfsStore {
         let begun = false;
         let is_limited = true;
         let cut = None;
-        // One that is refreshed keeps what is reserved for it.
+        // A refreshed volume keeps its existing reservation.
         to.accounting.reserves &= base.is_none();
         let build = ZfsBuild { store, to, dataset, base, begun, makes_zvol, is_limited, cut, lease };
         Ok(Prepared::New(Box::new(build).follow().await?))
@@ -119,8 +119,8 @@ impl ZfsBuild {
         zfs.mount(&self.dataset).await
     }
 
-    /// Makes sure that the volume has no such snapshot yet.
-    pub(super) async fn is_free(&self, id: SnapshotId) -> Result<(), Error> {
+    /// Refuses a snapshot id that the volume or the build already has.
+    pub(super) async fn check_snapshot_unused(&self, id: SnapshotId) -> Result<(), Error> {
         let name = names::user_snapshot(&self.dataset.name, id);
         let taken = if self.base.is_some() { self.store.user_snapshots(self.to.id).await? } else { Vec::new() };
         if taken.iter().any(|taken| taken.id == id) || self.store.zfs.exists(&name).await? {
@@ -130,8 +130,8 @@ impl ZfsBuild {
         }
     }
 
-    /// Completes the present state, so that it can be kept.
-    async fn settle(&self) -> Result<(), Error> {
+    /// Validates the current state, and moves a disk that is still a file into its zvol.
+    async fn validate_state(&self) -> Result<(), Error> {
         self.store.zfs.mount(&self.dataset).await?;
         let directory = self.dataset.mount.clone();
         spawn_blocking("check state", move || disk::refuse_links(&directory, ORIGIN)).await??;
@@ -143,13 +143,13 @@ impl ZfsBuild {
             let directory = self.dataset.mount.clone();
             return spawn_blocking("check state", move || disk::check(&directory, content, ORIGIN)).await?.map(drop);
         }
-        disk::same(Content::Block, self.to.content, ORIGIN)
+        disk::check_content(Content::Block, self.to.content, ORIGIN)
     }
 
     /// Makes the complete dataset the volume.
     async fn install(&mut self) -> Result<Attached, Error> {
         self.begin().await?;
-        self.settle().await?;
+        self.validate_state().await?;
         let store = &self.store;
         let to = &self.to;
         store.fit(&self.dataset, to, 0, ORIGIN).await?;
@@ -168,7 +168,7 @@ impl ZfsBuild {
         match store.place(to).await? {
             Place::Taken(attached) => Ok(attached),
             Place::Free(place) => {
-                store.take_place(&self.dataset, &place).await?;
+                store.move_into_place(&self.dataset, &place).await?;
                 self.lease.end();
                 store.put(to, &place).await
             }
@@ -196,8 +196,10 @@ impl Build for ZfsBuild {
             disk::set_size(&directory, size)
         };
         spawn_blocking("begin state", begin).await??;
-        if let Some(size) = size.filter(|_| self.makes_zvol) {
-            // One that has no size yet is a file, which grows.
+        if let Some(size) = size
+            && self.makes_zvol
+        {
+            // A disk whose size was unknown so far is still a file.
             if self.store.has_zvol(&self.dataset).await? {
                 self.store.set_zvol_size(&self.dataset, size).await?
             } else {
@@ -213,8 +215,8 @@ impl Build for ZfsBuild {
 
     async fn snapshot(&mut self, id: SnapshotId, guid: Guid) -> Result<(), Error> {
         self.begin().await?;
-        self.is_free(id).await?;
-        self.settle().await?;
+        self.check_snapshot_unused(id).await?;
+        self.validate_state().await?;
         self.store.sync(&self.dataset).await?;
         let name = names::user_snapshot(&self.dataset.name, id);
         let guid = guid.to_string();

@@ -17,7 +17,7 @@ pub(super) enum Part {
 }
 
 impl Part {
-    /// Begins the tokens for this part.
+    /// The prefix of resume tokens for this part.
     pub(super) fn letter(self) -> char {
         match self {
             Part::Volume => 'v',

@@ -1,4 +1,4 @@
-//! Detects the ZFS of this host, and starts zfs-fuse if it is that one.
+//! Detects the ZFS implementation of this host, and starts zfs-fuse if necessary.
 
 use std::fs::File;
 use std::io;
@@ -16,7 +16,7 @@ use crate::Error;
 const DAEMON: &str = "zfs-fuse";
 const PID_FILE: &str = "/run/zfs-fuse.pid";
 const LOCK: &str = "/run/basalt-zfs-fuse.lock";
-const START: Duration = Duration::from_secs(15);
+const START_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// Held while a command of zfs-fuse runs. The daemon notifies its threads of a new mount through a pipe, in two writes.
 /// The writes of two concurrent mounts can interleave; after that the daemon may stop serving all its file systems and
@@ -51,9 +51,9 @@ pub(crate) async fn probe(runner: &dyn CommandRunner) -> Result<String, String> 
             if !fs::exists("/dev/fuse") {
                 return Err("neither /dev/zfs nor /dev/fuse exists".to_owned());
             }
-            match runner.run(Invocation::new(DAEMON).arg("--help").deadline(START)).await {
+            match runner.run(Invocation::new(DAEMON).arg("--help").deadline(START_TIMEOUT)).await {
                 Err(error @ ExecError::NotFound { .. }) => Err(error.to_string()),
-                // It runs; its output does not matter.
+                // The program can be run; its output does not matter.
                 Ok(_) | Err(ExecError::Failed { .. }) => Ok(format!("{ZFS_FUSE} (started when first used)")),
                 Err(error @ (ExecError::Spawn { .. } | ExecError::Deadline { .. } | ExecError::Io { .. })) => {
                     Err(error.to_string())
@@ -77,12 +77,13 @@ pub(super) async fn ensure(runner: &dyn CommandRunner, flavour: Flavour, place: 
     tracing::info!("starting {DAEMON}");
     remove_stale(Path::new(PID_FILE))
         .map_err(|error| Error::io(place, "remove the pid file of a dead zfs-fuse", error))?;
-    let started = runner.run(Invocation::new(DAEMON).args(["--no-kstat-mount", "-p", PID_FILE]).deadline(START)).await;
+    let started =
+        runner.run(Invocation::new(DAEMON).args(["--no-kstat-mount", "-p", PID_FILE]).deadline(START_TIMEOUT)).await;
     let since = Instant::now();
     loop {
         match runner.run(argv::ping()).await {
             Ok(_) => return Ok(()),
-            Err(_) if since.elapsed() < START => tokio::time::sleep(Duration::from_millis(100)).await,
+            Err(_) if since.elapsed() < START_TIMEOUT => tokio::time::sleep(Duration::from_millis(100)).await,
             Err(error) => {
                 let error = started.err().unwrap_or(error);
                 return Err(Error::exec(place, format!("start {DAEMON}"), error));
@@ -91,7 +92,7 @@ pub(super) async fn ensure(runner: &dyn CommandRunner, flavour: Flavour, place: 
     }
 }
 
-/// Removes the pid file of a daemon that was killed: the next one would refuse to start, without a word.
+/// Removes the pid file of a daemon that was killed. Otherwise the next daemon would silently refuse to start.
 fn remove_stale(pid_file: &Path) -> io::Result<()> {
     let Ok(pid) = fs::read_to_string(pid_file) else { return Ok(()) };
     let name = fs::read_to_string(format!("/proc/{}/comm", pid.trim())).unwrap_or_default();

@@ -1,13 +1,14 @@
-//! Volumes that only follow another one.
+//! Replica volumes, which only receive the states of another volume.
 //!
-//! A refresh makes any other volume a clone of its former content, which must be kept as its origin. Here that chain
-//! would grow without bound, so these volumes receive each state in place:
+//! A normal refresh makes a volume a clone of its former content, which must be kept as its origin. For a replica that
+//! chain would grow without bound, so replicas receive each state in place:
 //!
 //! ```text
 //!   <id>@snap-A --changes--> <id>@coming --all parts are there--> <id>@snap-B
 //! ```
 //!
-//! **Failure.** The last snapshot is complete, whatever has come of the next state. That goes when the next changes begin.
+//! **Failure.** The last snapshot is always complete. A partly received state is discarded when the next refresh
+//! begins.
 
 use super::build::ZfsBuild;
 use super::parse::Properties;
@@ -15,7 +16,7 @@ use super::{argv, names};
 use crate::Error;
 
 impl ZfsBuild {
-    /// Has the volume itself take on what comes, if it follows another one and the base is a state of its own.
+    /// Switches to receiving in place, if the volume is a replica and the base is a snapshot of its current dataset.
     pub(super) async fn follow(mut self: Box<Self>) -> Result<Box<Self>, Error> {
         let store = self.store.clone();
         let volume = self.store.names.volume(self.to.id);
@@ -23,7 +24,7 @@ impl ZfsBuild {
         let Some(base) = base else { return Ok(self) };
         store.release(&volume).await?;
         for dataset in [volume.name.clone(), names::disk(&volume.name)] {
-            // Fails if there is nothing to drop.
+            // Fails harmlessly if there is no interrupted receive.
             let _ = store.zfs.try_run(argv::abandon(&dataset)).await;
         }
         let all = store.zfs.get_all(&volume.name, &["createtxg"]).await?;
@@ -34,11 +35,13 @@ impl ZfsBuild {
         }
         store.shrink(self.to.id, &volume).await?;
         self.lease.end();
-        (self.dataset, self.base, self.begun) = (volume, None, true);
+        self.dataset = volume;
+        self.base = None;
+        self.begun = true;
         Ok(self)
     }
 
-    /// Whether the volume itself takes on what comes.
+    /// Whether states are received directly into the volume's dataset.
     pub(super) fn is_in_place(&self) -> bool {
         self.dataset == self.store.names.volume(self.to.id)
     }

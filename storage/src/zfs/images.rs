@@ -18,7 +18,7 @@ impl Images for ZfsStore {
     }
 
     async fn ensure(&self, fp: &Fingerprint, files: &ImageFiles, progress: &Progress) -> Result<(), Error> {
-        let _alone = self.unpacking.lock().await;
+        let _guard = self.unpacking.lock().await;
         if self.has(fp).await? {
             return Ok(());
         }
@@ -41,7 +41,7 @@ impl Images for ZfsStore {
     }
 
     async fn destroy(&self, fp: &Fingerprint) -> Result<(), Error> {
-        let _alone = self.unpacking.lock().await;
+        let _guard = self.unpacking.lock().await;
         let _writing = self.origins.write().await;
         let image = self.names.image(fp);
         if !self.zfs.exists(&image.name).await? {
@@ -65,7 +65,7 @@ impl Images for ZfsStore {
 }
 
 impl ZfsStore {
-    /// Makes a dataset of an image, for a volume with this content.
+    /// Creates a volume's dataset as a clone of an image.
     pub(super) async fn clone_image(
         &self,
         fp: &Fingerprint,
@@ -90,7 +90,8 @@ impl ZfsStore {
         let mount = image.mount.clone();
         let prepared = spawn_blocking("prepare image", move || make_private(&mount)).await?;
         prepared.map_err(|error| self.io("prepare image", error))?;
-        // The size that a dataset reports is little more than the free space, so its reserve shrinks as the pool fills.
+        // Use the pool's space: a dataset reports little more than the free space as its size, so its reserve would
+        // shrink as the pool fills.
         let limits = Limits { bytes: crate::Volumes::space(self).await?.spare(), ..Limits::default() };
         let job = image::Job { place: &self.zfs.place, files, into: &image.mount, limits, progress };
         unpack::unpack(&*self.zfs.runner, job).await?;

@@ -1,7 +1,8 @@
 //! Finds the changed parts of one object in the output of `zfs send -i`.
 //!
-//! The stream consists of records of one size (`dmu_replay_record_t`) in the byte order of the host, some followed by data.
-//! A change that is overlooked makes a backup wrong, so anything that a stream without options does not have is an error.
+//! The stream consists of records of one size (`dmu_replay_record_t`) in the byte order of the host, some followed by
+//! data. An overlooked change would corrupt a backup, so any feature that a plain `zfs send` does not produce is an
+//! error.
 
 use std::io;
 
@@ -82,14 +83,15 @@ impl Increment {
     fn apply(self, record: &Record, touched: &mut Touched) -> io::Result<u64> {
         let kind = record.u32(0);
         let object = record.u64(8);
-        // Each record repeats the GUID of the snapshot, which proves that the lengths before it were right.
+        // Each record repeats the GUID of the snapshot, which verifies that the preceding lengths were parsed
+        // correctly.
         let (guid_at, data) = match kind {
             OBJECT => (40, u64::from(record.u32(28)).next_multiple_of(8)),
             FREE_OBJECTS if (object..object.saturating_add(record.u64(16))).contains(&self.object) => {
                 return Err(refused("removes the disk"));
             }
             FREE_OBJECTS => (24, 0),
-            // Byte 50 names a compression.
+            // Byte 50 is the compression type.
             WRITE if record.0[50] == 0 => (40, record.u64(32)),
             FREE => (32, 0),
             END => (40, 0),

@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 
 use basalt_model::{Fingerprint, SnapshotId, VolumeId};
 
-/// Stamps of a pool, which identify its owner. The last one is set last.
+/// Properties that identify the owner of a pool. `POOL` is set last.
 pub(super) const MEMBER: &str = "basalt:member";
 pub(super) const STATE_DIR: &str = "basalt:state-dir";
 pub(super) const POOL: &str = "basalt:pool";
@@ -13,27 +13,27 @@ pub(super) const INSTANCE: &str = "basalt:instance";
 pub(super) const EPOCH: &str = "basalt:epoch";
 /// Set once the volume is complete.
 pub(super) const READY: &str = "basalt:ready";
-/// `custom` for a volume that a user has made, and that is not the root of an instance.
+/// Has the value `custom` for a storage volume, as opposed to the root volume of an instance.
 pub(super) const OWNER: &str = "basalt:owner";
 pub(super) const CUSTOM: &str = "custom";
-/// On a snapshot: the name of its state, if another one was the first to hold that.
+/// On a snapshot: the guid of its state, if the state was copied from another snapshot.
 pub(super) const GUID: &str = "basalt:guid";
 /// On a snapshot: the series of backups whose base it is.
 pub(super) const BASE: &str = "basalt:base";
 
 /// The snapshot that marks an image as complete.
 pub(super) const SNAPSHOT: &str = "readonly";
-/// In the order in which they can be destroyed once there are no views.
+/// The container datasets of a pool, in the order in which they can be destroyed once there are no views.
 pub(super) const DIRECTORIES: [&str; 5] = ["instances", "branches", "deleted", "images", "views"];
 
 /// Last part of the name of a disk, which is a child of its volume.
 const DISK: &str = "disk";
-/// Prefixes of snapshot names: those that users take, and ours that exist as long as clones of them.
+/// Prefixes of snapshot names: for user snapshots, and for hidden snapshots that are kept as long as they have clones.
 const USER_PREFIX: &str = "snap-";
 const HIDDEN_PREFIX: &str = "kept-";
 /// The branch that is about to become the volume.
 const NEXT: &str = "next";
-/// The state that a volume is taking on.
+/// Name of the snapshot that a replica is receiving.
 const INCOMING: &str = "coming";
 
 /// Names and paths in one pool.
@@ -133,7 +133,7 @@ pub(super) fn user_snapshot(dataset: &str, snapshot: SnapshotId) -> String {
     format!("{dataset}@{USER_PREFIX}{snapshot}")
 }
 
-/// Name of the state that a volume is taking on, until all parts of it have come.
+/// Name of the snapshot that a replica is receiving, until all its parts have arrived.
 pub(super) fn incoming(dataset: &str) -> String {
     format!("{dataset}@{INCOMING}")
 }
@@ -164,7 +164,7 @@ pub(super) fn snapshot(dataset: &str) -> String {
     format!("{dataset}@{SNAPSHOT}")
 }
 
-/// Whether a text is a valid name of a dataset: it becomes an argument.
+/// Whether a text is a valid dataset name that is safe as a command argument.
 pub(super) fn is_dataset(text: &str) -> bool {
     let part = |part: &str| {
         part.starts_with(|c: char| c.is_ascii_alphanumeric())

@@ -5,9 +5,9 @@
 //!   volume with a zvol    "zfs+disk", that of the volume, that of its disk: each in pieces with their length, and an empty one
 //! ```
 //!
-//! An increment begins with the state that it was made for, or ZFS refuses it: it knows states by numbers of its own. A
-//! snapshot that was copied within a pool has a new number, so that increments to it cannot be received where the original
-//! is. A stream is never trusted: it becomes a dataset that nobody else knows.
+//! ZFS accepts an incremental stream only on top of its base snapshot, which it identifies by its own GUID. A snapshot
+//! that was copied within a pool has a new GUID, so streams based on it cannot be received on top of the original. A
+//! stream is never trusted: it is received into a private dataset.
 
 mod parts;
 
@@ -42,7 +42,8 @@ impl Native for ZfsStore {
     async fn send(
         &self,
         id: VolumeId,
-        (base, point): (Option<SnapshotId>, SnapshotId),
+        base: Option<SnapshotId>,
+        point: SnapshotId,
         out: &mut (dyn AsyncWrite + Send + Unpin),
         progress: &Progress,
     ) -> Result<(), Error> {
@@ -53,7 +54,9 @@ impl Native for ZfsStore {
     async fn resume(
         &self,
         id: VolumeId,
-        (base, point, token): (Option<SnapshotId>, SnapshotId, &str),
+        base: Option<SnapshotId>,
+        point: SnapshotId,
+        token: &str,
         out: &mut (dyn AsyncWrite + Send + Unpin),
         progress: &Progress,
     ) -> Result<(), Error> {
@@ -99,7 +102,7 @@ impl ZfsStore {
         }
     }
 
-    /// Sends all parts, or what is missing of the given one and those after it.
+    /// Sends all parts. With `rest`, resumes that part from its token, and sends the parts after it.
     async fn send_parts(
         &self,
         changes: &Changes,
@@ -144,7 +147,7 @@ impl ZfsStore {
         running.wait().await.map_err(failed)
     }
 
-    /// Refuses a token for anything but this snapshot: it decides what ZFS sends.
+    /// Refuses a token for anything but this snapshot, because the token alone determines what ZFS sends.
     async fn check_token(&self, token: &str, snapshot: &str) -> Result<(), Error> {
         let refused = |why: String| Error::invalid("token", why);
         let explained = self.zfs.runner.run(argv::explain(token)).await;
@@ -159,7 +162,7 @@ impl ZfsStore {
     }
 }
 
-/// The number of the snapshot that a token is for.
+/// Extracts the GUID of the target snapshot from the description of a token.
 fn target(explained: &str) -> Option<u64> {
     let line = explained.lines().find_map(|line| line.trim().strip_prefix("toguid = "))?;
     u64::from_str_radix(line.strip_prefix("0x")?, 16).ok()
@@ -176,7 +179,7 @@ impl NativeBuild for ZfsBuild {
     ) -> Result<(), Error> {
         let rest = self.cut.take().filter(|cut| cut.point == point).map(|cut| cut.part);
         if rest.is_none() {
-            self.is_free(point).await?;
+            self.check_snapshot_unused(point).await?;
         }
         if self.begun {
             self.store.release(&self.dataset).await?;
@@ -206,8 +209,9 @@ impl NativeBuild for ZfsBuild {
         if incoming != name {
             self.store.zfs.rename("keep state", &incoming, &name).await?;
         }
-        // A disk keeps its form.
-        (self.makes_zvol, self.is_limited) = (has_zvol, self.begun && self.is_limited);
+        // The disk stays a zvol or a file, as on the sender.
+        self.makes_zvol = has_zvol;
+        self.is_limited = self.begun && self.is_limited;
         self.begun = true;
         let guid = guid.to_string();
         self.store.zfs.run("name state", argv::set(&name, (GUID, &guid))).await
@@ -226,7 +230,7 @@ impl ZfsBuild {
         let name = part.of(snapshot);
         let refused = if part == Part::Volume { &SHARES[..] } else { &[] };
         if self.begun || is_rest {
-            return argv::receive(&name, None, (&[], refused));
+            return argv::receive(&name, None, &[], refused);
         }
         let base = self.base.as_ref().map(|base| part.of(&base.name()));
         let stamps = self.store.stamps(&self.to);
@@ -241,7 +245,7 @@ impl ZfsBuild {
                 .collect(),
             Part::Disk => vec![("volmode", "dev")],
         };
-        argv::receive(&name, base.as_deref(), (&properties, refused))
+        argv::receive(&name, base.as_deref(), &properties, refused)
     }
 
     async fn receive_part(&self, command: Invocation, head: &[u8], input: &mut Input<'_>) -> Result<(), Error> {
@@ -251,7 +255,7 @@ impl ZfsBuild {
             Some(mut pipe) => input.give(head, &mut pipe).await,
             None => Ok(true),
         };
-        // Also after a cut: ZFS then keeps what has come.
+        // Wait even after an interruption, so that ZFS saves the partial state.
         let received = running.wait().await;
         match given.map_err(|error| self.unreadable(error))? {
             _ if received.is_err() => received.map_err(|error| self.refused(error)),
@@ -269,9 +273,9 @@ impl ZfsBuild {
 
     /// Classifies a failure to receive: unless the pool is at fault, the stream is.
     fn refused(&self, error: ExecError) -> Error {
-        let said = error.stderr().trim().to_owned();
+        let stderr = error.stderr().trim().to_owned();
         match self.store.zfs.failed("receive snapshot", error) {
-            Error::Host { .. } if !said.is_empty() => Error::invalid("stream refused", said),
+            Error::Host { .. } if !stderr.is_empty() => Error::invalid("stream refused", stderr),
             other => other,
         }
     }

@@ -14,14 +14,14 @@ use super::run::{Zfs, is_missing};
 use super::vdev::{PoolStorage, Source, read_storage};
 use super::{Flavour, ZfsStore, argv, daemon, parse};
 use crate::dir::make_directory;
-use crate::memory::Memory;
+use crate::memory::LocationRecord;
 use crate::{Error, StorageHost, state_id};
 
 pub(crate) use grow::grow;
 pub(crate) use take::take;
 
-/// What all volumes inherit from our directories, whatever the dataset around them has. ZFS applies a `volmode` that is given
-/// for a new zvol only after it has exposed the partitions, so it must be inherited.
+/// Properties that all volumes inherit from the pool's container datasets, whatever their parent has. ZFS applies the
+/// `volmode` of a new zvol only after it has exposed the partitions, so that property must be inherited.
 const INHERITED: [argv::Property<'_>; 3] = [("volmode", "dev"), ("acltype", "posixacl"), ("xattr", "sa")];
 
 /// Owner of a pool: the values of the three stamps.
@@ -51,7 +51,7 @@ struct PoolSetup {
     zfs: Zfs,
     storage: PoolStorage,
     owner: Owner,
-    memory: Memory,
+    location: LocationRecord,
 }
 
 /// See [`super::open`].
@@ -62,7 +62,7 @@ pub(super) async fn open(
 ) -> Result<ZfsStore, Error> {
     let setup = PoolSetup::start(host, name, config).await?;
     if !setup.find().await? {
-        setup.memory.refuse_lost()?;
+        setup.location.check_not_lost()?;
         setup.make().await?;
     }
     setup.take_ownership().await?;
@@ -98,7 +98,7 @@ pub(crate) async fn remove(
     if setup.find().await? && setup.is_ours().await? {
         setup.destroy().await?;
     }
-    setup.memory.forget()?;
+    setup.location.forget()?;
     setup.storage.remove().map_err(|error| setup.io("remove files", error))?;
     for directory in ["instances", "images", "views", ""] {
         setup.zfs.remove_directory(&host.pool_dir(name).join(directory)).await?;
@@ -114,9 +114,9 @@ impl PoolSetup {
         daemon::ensure(&*host.runner, flavour, &place).await?;
         let owner = Owner { member: host.member.to_string(), state_dir: text(&host.state_dir), pool: name.to_string() };
         let names = Names { root: storage.root().to_owned(), mounts: host.pool_dir(name) };
-        let memory = Memory::new(host, name, storage.vdev().unwrap_or(Path::new(storage.root())));
+        let location = LocationRecord::new(host, name, storage.vdev().unwrap_or(Path::new(storage.root())));
         let zfs = Zfs { flavour, runner: host.runner.clone(), names, place };
-        Ok(PoolSetup { zfs, storage, owner, memory })
+        Ok(PoolSetup { zfs, storage, owner, location })
     }
 
     fn io(&self, step: &str, error: std::io::Error) -> Error {
@@ -149,16 +149,16 @@ impl PoolSetup {
 
     /// Imports a zpool from the linked vdev, under a new name if one is given. Returns whether it is there.
     ///
-    /// Zpools are not exported at shutdown, and a reinstalled host has a new ID. ZFS cannot distinguish that from a second host
-    /// that uses the disk, where an import would destroy the zpool. So only the operator may force it, except for a file in our
-    /// state directory.
+    /// Zpools are not exported at shutdown, and a reinstalled host has a new ID. ZFS cannot distinguish that from a
+    /// second host that uses the disk, where an import would destroy the zpool. So only the operator may force it,
+    /// except for a file in our state directory.
     async fn import(&self, zpool: &str, new_name: Option<&str>) -> Result<bool, Error> {
         let command = |force| argv::import_pool(self.zfs.flavour, zpool, &self.storage.import, force);
         let Err(error) = self.zfs.try_run(command(self.storage.is_own()).args(new_name)).await else { return Ok(true) };
-        let said = error.stderr();
-        if said.contains("no such pool available") || said.contains("no pools available") {
+        let stderr = error.stderr();
+        if stderr.contains("no such pool available") || stderr.contains("no pools available") {
             Ok(false)
-        } else if said.contains("in use from another system") {
+        } else if stderr.contains("in use from another system") {
             Err(Error::Host {
                 place: self.zfs.place.clone(),
                 step: format!("zpool {zpool} was last used by another system"),
@@ -169,10 +169,12 @@ impl PoolSetup {
         }
     }
 
-    /// The current path of the vdev: disks can change their names at a boot. A new pool is only ever where it is configured.
+    /// The current path of the vdev: disks can change their names at a boot. A new pool is only ever where it is
+    /// configured.
     fn locate(&self, vdev: &Path) -> Result<PathBuf, Error> {
-        let is_made = self.memory.is_made().map_err(|error| self.io("look for its previous location", error))?;
-        Ok(is_made.then(|| self.storage.remembered_disk()).flatten().unwrap_or_else(|| vdev.to_owned()))
+        let was_created =
+            self.location.was_created().map_err(|error| self.io("look for its previous location", error))?;
+        Ok(was_created.then(|| self.storage.remembered_disk()).flatten().unwrap_or_else(|| vdev.to_owned()))
     }
 
     async fn is_imported(&self) -> Result<bool, Error> {
@@ -247,7 +249,8 @@ impl PoolSetup {
         Ok(if copy == Some(false) { Ownership::Moved } else { Ownership::Theirs })
     }
 
-    /// Refuses a pool of another owner; stamps an existing dataset that is empty, and one whose state directory was moved.
+    /// Refuses a pool of another owner; stamps an existing dataset that is empty, and one whose state directory was
+    /// moved.
     async fn take_ownership(&self) -> Result<(), Error> {
         let found = self.stamps().await?;
         match self.ownership(&found)? {
@@ -261,11 +264,11 @@ impl PoolSetup {
                 if parse::children(&self.zfs.get_children(root, &["used"]).await?, root).next().is_some() {
                     return Err(self.refuse(format!("dataset {root} is not empty")));
                 }
-                self.memory.refuse_lost()?;
+                self.location.check_not_lost()?;
                 self.stamp().await?;
             }
         }
-        self.memory.keep()?;
+        self.location.keep()?;
         self.storage.made().map_err(|error| self.io("remove mark", error))
     }
 
@@ -297,7 +300,7 @@ impl PoolSetup {
                 self.zfs.run("lay out", argv::create_directory(&directory, inherited)).await?;
                 continue;
             };
-            // Earlier releases did not set them. A pool that is too full for that must still open.
+            // Earlier releases did not set these properties. A pool that is too full to set them must still open.
             for property in inherited.iter().filter(|(name, _)| found.local(name).is_none()) {
                 if let Err(error) = self.zfs.try_run(argv::set(&directory, *property)).await {
                     tracing::warn!(dataset = directory, %error, "cannot set a property that volumes inherit");
@@ -314,20 +317,20 @@ impl PoolSetup {
         if parse::children(&all, &instances).next().is_some() {
             return Err(Error::Busy { what: self.zfs.place.clone(), why: "it holds volumes".into() });
         }
-        // A zpool of ours goes as a whole. In one of the operator, only our datasets do.
-        let strange = parse::children(&all, root).find(|(name, _)| !DIRECTORIES.contains(name));
-        if let (Some((name, _)), Some(_)) = (strange, self.storage.vdev()) {
+        // A zpool that Basalt created is destroyed entirely, so it must contain no foreign datasets.
+        let foreign_dataset = parse::children(&all, root).find(|(name, _)| !DIRECTORIES.contains(name));
+        if let (Some((name, _)), Some(_)) = (foreign_dataset, self.storage.vdev()) {
             let why = format!("dataset {root}/{name} is not part of it: move that elsewhere first");
             return Err(Error::Busy { what: self.zfs.place.clone(), why });
         }
-        self.memory.forget()?;
+        self.location.forget()?;
         match &self.storage.source {
             Source::File { .. } | Source::Device(_) => {
                 self.zfs.run("destroy zpool", argv::destroy_pool(&self.storage.zpool)).await
             }
             Source::Existing(_) => {
-                // Views keep the rest in use, but their directory is needed until the end: zfs-fuse is woken by a new
-                // view.
+                // Destroy the views first, as they keep the other datasets in use. Their parent is needed until the
+                // end, because zfs-fuse is woken by creating a view.
                 let views = format!("{root}/views");
                 for (view, _) in parse::children(&all, &views) {
                     self.zfs.destroy("destroy", &format!("{views}/{view}")).await?;

@@ -12,14 +12,14 @@ use super::names::{Dataset, READY};
 use super::{ZfsStore, argv};
 use crate::{Attached, Error, ErrorKind, NewVolume};
 
-/// How long the files of a volume that is replaced may still be read.
-const READ: Duration = Duration::from_secs(20);
+/// How long to wait for the readers of a dataset before an unmount fails.
+const UNMOUNT_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// Place of a new volume.
 pub(super) enum Place {
-    /// The volume is there already.
+    /// The volume already exists and is complete.
     Taken(Attached),
-    /// It has to be made as this dataset.
+    /// The volume has to be created as this dataset.
     Free(Dataset),
 }
 
@@ -62,7 +62,8 @@ impl ZfsStore {
         if *made != place {
             self.replace(volume.id, made).await?;
         }
-        // Only now, so that the pool does not need space for both. It is too late to fail, as the old volume is gone.
+        // Reserve only now, so that the pool does not need space for both volumes. A failure is only logged, as the old
+        // volume is already gone.
         if volume.replaces
             && let Err(error) = self.reserve(volume, &place).await
         {
@@ -76,10 +77,10 @@ impl ZfsStore {
         let replaced = Dataset { name: self.names.new_deleted(), ..volume.clone() };
         self.release(next).await?;
         self.release(&volume).await?;
-        self.give_up_space(&volume.name).await?;
+        self.release_reservations(&volume.name).await?;
         let unfinished = self.begin_exchange(id).await;
         self.zfs.rename("move replaced volume to deleted", &volume.name, &replaced.name).await?;
-        // To read a file, somebody may have mounted it again meanwhile. The new volume needs its mount point.
+        // A file read may have mounted the old dataset again, and the new volume needs its mount point.
         self.release(&replaced).await?;
         self.promote_next(id).await?;
         unfinished.finish();
@@ -95,7 +96,7 @@ impl ZfsStore {
         let since = Instant::now();
         loop {
             match self.zfs.unmount(dataset).await {
-                Err(error) if error.kind() == ErrorKind::Busy && since.elapsed() < READ => {
+                Err(error) if error.kind() == ErrorKind::Busy && since.elapsed() < UNMOUNT_TIMEOUT => {
                     tokio::time::sleep(Duration::from_millis(100)).await;
                 }
                 done => return done,

@@ -1,14 +1,14 @@
-//! Properties that a volume gets: stamps that identify whose it is, its limit, and its block size.
+//! The properties of a new volume: stamps that identify it, its size limit, and its block size.
 
 use super::names::{CUSTOM, EPOCH, INSTANCE, OWNER};
 use super::quotas::Quotas;
 use super::{Flavour, ZfsStore, argv};
 use crate::{Content, NewVolume, Owner};
 
-/// Possible sizes of blocks. zfs-fuse and disks take no larger ones than ZFS does by default.
-const SMALLEST: u64 = 512;
-const LARGEST: u64 = 1 << 20;
-const LARGEST_ON_ALL: u64 = 128 << 10;
+/// Limits of the block size. zfs-fuse and zvols support no blocks above the ZFS default of 128 KiB.
+const MIN_BLOCK_SIZE: u64 = 512;
+const MAX_BLOCK_SIZE: u64 = 1 << 20;
+const MAX_PORTABLE_BLOCK_SIZE: u64 = 128 << 10;
 
 /// See [`ZfsStore::stamps`].
 pub(super) struct Stamps {
@@ -16,12 +16,12 @@ pub(super) struct Stamps {
     epoch: String,
     owner: &'static str,
     limits: Vec<(&'static str, String)>,
-    /// Size of its blocks.
+    /// The value of `recordsize`.
     record: Option<String>,
 }
 
 impl Stamps {
-    /// Those of its branches come first.
+    /// Returns all properties. The first two must be the id and the epoch, which are the only ones that branches get.
     pub(super) fn properties(&self) -> Vec<argv::Property<'_>> {
         let stamps: [argv::Property<'_>; 3] = [(INSTANCE, &self.volume), (EPOCH, &self.epoch), (OWNER, self.owner)];
         let limits = self.limits.iter().map(|(name, bytes)| (*name, bytes.as_str()));
@@ -30,20 +30,20 @@ impl Stamps {
 }
 
 impl ZfsStore {
-    /// Size of the blocks of a new volume, if it is not that of ZFS: a power of two that is possible for this content, near
-    /// the `wanted` one or that of the pool.
+    /// Returns the block size of a new volume: `wanted` or the pool default, rounded up to a supported power of two.
+    /// `None` selects the default of ZFS.
     pub(super) fn block_size(&self, content: Content, wanted: Option<u64>) -> Option<u64> {
         let most = match self.zfs.flavour {
-            Flavour::Kernel if content != Content::Block => LARGEST,
-            Flavour::Kernel | Flavour::Fuse => LARGEST_ON_ALL,
+            Flavour::Kernel if content != Content::Block => MAX_BLOCK_SIZE,
+            Flavour::Kernel | Flavour::Fuse => MAX_PORTABLE_BLOCK_SIZE,
         };
-        wanted.or(self.block_size).map(|size| size.clamp(SMALLEST, most).next_power_of_two())
+        wanted.or(self.block_size).map(|size| size.clamp(MIN_BLOCK_SIZE, most).next_power_of_two())
     }
 
     /// Properties of a new volume that is not complete yet.
     pub(super) fn stamps(&self, volume: &NewVolume) -> Stamps {
         // A disk is limited by its own size.
-        let size = volume.size.filter(|_| volume.content == Content::Files);
+        let size = if volume.content == Content::Files { volume.size } else { None };
         let limits = Quotas::of_files(size, volume.accounting).limits();
         let owner = match volume.owner {
             Owner::Instance(_) => "instance",

@@ -1,4 +1,4 @@
-//! How ZFS keeps a volume within its size, and space free for it.
+//! Size limits and space reservations of ZFS volumes.
 //!
 //! ```text
 //!                                limit         reserved
@@ -18,7 +18,7 @@ use crate::{Accounting, Attached, Error, NewVolume};
 
 /// Properties that limit a dataset: with its snapshots, and without them.
 pub(super) const LIMITS: [&str; 2] = ["quota", "refquota"];
-/// Properties that reserve space for it, in the same order.
+/// Properties that reserve space for a dataset, in the same order as [`LIMITS`].
 pub(super) const RESERVED: [&str; 2] = ["reservation", "refreservation"];
 /// The part of `used` that is only reserved.
 pub(super) const UNWRITTEN: &str = "usedbyrefreservation";
@@ -39,19 +39,19 @@ impl Quotas {
         Quotas { limits: read(LIMITS), reserved: read(RESERVED) }
     }
 
-    /// Those of a volume of files.
+    /// Returns the quotas of a volume of files.
     pub(super) fn of_files(size: Option<u64>, accounting: Accounting) -> Self {
         let size = size.unwrap_or(0);
         let limits = if accounting.counts_snapshots { [size, 0] } else { [0, size] };
         Quotas { limits, reserved: if accounting.reserves { limits } else { [0; 2] } }
     }
 
-    /// Those of a volume with a disk that is a file.
+    /// Returns the quotas of a volume whose disk is a file.
     pub(super) fn of_disk(size: u64, accounting: Accounting) -> Self {
         Quotas { limits: [0; 2], reserved: [0, if accounting.reserves { size } else { 0 }] }
     }
 
-    /// The size of files that have these.
+    /// Returns the size limit, whichever property sets it.
     pub(super) fn size(self) -> Option<u64> {
         self.limits.into_iter().find(|bytes| *bytes > 0)
     }
@@ -62,8 +62,8 @@ impl Quotas {
         set.map(|(name, bytes)| (name, bytes.to_string())).collect()
     }
 
-    /// Changes that lead to other quotas, in three steps: what is reserved shrinks, the limits change, what is reserved
-    /// grows. ZFS refuses to reserve more than a limit. No limit goes before the one that takes its place.
+    /// Returns the changes that lead to `to`, in three steps: shrink reservations, change limits, grow reservations.
+    /// ZFS refuses a reservation above a limit. A limit is removed only after its replacement is set.
     fn changes(self, to: Self) -> [Vec<Change>; 3] {
         let changed = |names: [&'static str; 2], from: [u64; 2], to: [u64; 2]| {
             names.into_iter().zip(from).zip(to).filter(|((_, from), to)| from != to)
@@ -86,7 +86,7 @@ impl ZfsStore {
         }
     }
 
-    /// Gives a mounted volume, which has the quotas `found`, those for its size.
+    /// Applies the quotas for `size` to a mounted volume whose current quotas are `found`.
     pub(super) async fn account(
         &self,
         dataset: &Dataset,
@@ -104,12 +104,12 @@ impl ZfsStore {
         self.set_quotas(&dataset.name, found, wanted).await
     }
 
-    /// Gives a dataset other quotas.
+    /// Changes the quotas of a dataset.
     pub(super) async fn set_quotas(&self, dataset: &str, from: Quotas, to: Quotas) -> Result<(), Error> {
         let [less, limits, more] = from.changes(to);
         self.change_quotas(dataset, less).await?;
         let limited = self.change_quotas(dataset, limits).await;
-        // Even if the limit is refused: the volume keeps the old one, and must not lose what is reserved for it.
+        // Reserve even if the limit was refused: the volume keeps its old limit, and must not lose its reservation.
         let reserved = self.change_quotas(dataset, more).await;
         limited.and(reserved)
     }
@@ -150,14 +150,14 @@ impl ZfsStore {
         Ok(found.and_then(|found| found.bytes(UNWRITTEN)).unwrap_or(0))
     }
 
-    /// Ends what is reserved for a volume that is set aside.
-    pub(super) async fn give_up_space(&self, dataset: &str) -> Result<(), Error> {
+    /// Releases the reservations of a dataset that is no longer the volume.
+    pub(super) async fn release_reservations(&self, dataset: &str) -> Result<(), Error> {
         let found = self.zfs.get_all(dataset, &RESERVED).await?;
-        self.pass_on_space(&found, None).await
+        self.transfer_reservations(&found, None).await
     }
 
-    /// The same for a dataset and its disk with these properties. If it has a successor, that gets what they had.
-    pub(super) async fn pass_on_space(
+    /// Releases the reservations of the datasets in `found`, and transfers them to `successor` if there is one.
+    pub(super) async fn transfer_reservations(
         &self,
         found: &BTreeMap<String, Properties>,
         successor: Option<&Dataset>,

@@ -14,7 +14,7 @@ use super::{Flavour, daemon};
 use crate::{Error, ErrorKind, filesystem};
 
 /// How long a dataset may stay busy after it was unmounted.
-const BUSY: Duration = Duration::from_secs(20);
+const BUSY_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// Where the kernel lists the imported zpools.
 const ZPOOLS: &str = "/proc/spl/kstat/zfs";
@@ -72,8 +72,8 @@ impl Zfs {
         if is_imported || self.exists(&self.names.root).await? { Ok(()) } else { Err(self.gone()) }
     }
 
-    /// Classifies the failure of a clone. Of one whose limit is below the snapshot's content, ZFS only says that there is
-    /// no space.
+    /// Classifies the failure of a clone. If the clone's limit is below the snapshot's size, ZFS only reports that
+    /// there is no space.
     pub(super) async fn clone_failed(
         &self,
         error: ExecError,
@@ -144,7 +144,7 @@ impl Zfs {
         Ok(self.get(dataset, &["used"]).await?.is_some())
     }
 
-    /// Removes a dataset with its snapshots; what is gone is a success.
+    /// Destroys a dataset with its snapshots. A missing dataset is a success.
     pub(super) async fn destroy(&self, step: &str, dataset: &str) -> Result<(), Error> {
         match self.try_destroy(dataset).await {
             Err(error) if !is_missing(&error) => Err(self.failed(step, error)),
@@ -169,15 +169,15 @@ impl Zfs {
         self.retry_while_busy(|| argv::rollback(snapshot)).await.map_err(|error| self.failed(step, error))
     }
 
-    /// Runs a command that follows an unmount. zfs-fuse releases a file system some time after it is unmounted, and an
-    /// indexer may hold it for a moment, so "busy" is only believed after a while. A rollback in that time reports an
-    /// I/O error.
+    /// Runs a command that follows an unmount, and retries it while the dataset is busy. zfs-fuse releases a file
+    /// system some time after it is unmounted, and an indexer may hold it for a moment. A rollback in that time reports
+    /// an I/O error.
     async fn retry_while_busy(&self, command: impl Fn() -> Invocation) -> Result<(), ExecError> {
         let since = Instant::now();
         let mut woken = since;
         loop {
             match self.try_run(command()).await {
-                Err(error) if self.is_transient(&error) && since.elapsed() < BUSY => {
+                Err(error) if self.is_transient(&error) && since.elapsed() < BUSY_TIMEOUT => {
                     if self.flavour == Flavour::Fuse && woken.elapsed() > WAKE_INTERVAL {
                         self.wake().await;
                         woken = Instant::now();
@@ -209,8 +209,8 @@ impl Zfs {
     }
 
     fn is_transient(&self, error: &ExecError) -> bool {
-        let said = error.stderr();
-        said.contains("busy") || (self.flavour == Flavour::Fuse && said.contains("I/O error"))
+        let stderr = error.stderr();
+        stderr.contains("busy") || (self.flavour == Flavour::Fuse && stderr.contains("I/O error"))
     }
 
     /// Mounts a dataset unless it is mounted. The mount must be visible here: zfs-fuse mounts in its daemon's
@@ -260,11 +260,11 @@ impl Zfs {
             .map_err(|error| Error::io(&self.place, format!("remove {}", names::text(directory)), error))
     }
 
-    /// A file system that does not answer must not block the agent.
+    /// Checks for a mount point with a timeout, so that an unresponsive file system cannot block the agent.
     async fn is_mounted(&self, path: &Path) -> Result<bool, Error> {
         let looked_at = path.to_owned();
         let look = spawn_blocking("look at mount", move || filesystem::is_mount_point(&looked_at));
-        let found = match tokio::time::timeout(BUSY, look).await {
+        let found = match tokio::time::timeout(BUSY_TIMEOUT, look).await {
             Ok(found) => found?,
             Err(_) => Err(std::io::Error::new(std::io::ErrorKind::TimedOut, "the file system is not responding")),
         };
@@ -275,9 +275,9 @@ impl Zfs {
 /// Whether the command failed because its object does not exist. OpenZFS uses a different message when destroying a
 /// snapshot.
 pub(super) fn is_missing(error: &ExecError) -> bool {
-    const SAID: [&str; 4] =
+    const MESSAGES: [&str; 4] =
         ["does not exist", "no such pool", "no such dataset", "could not find any snapshots to destroy"];
-    SAID.iter().any(|words| error.stderr().contains(words))
+    MESSAGES.iter().any(|words| error.stderr().contains(words))
 }
 
 #[cfg(test)]
@@ -311,11 +311,11 @@ mod tests {
 
     #[tokio::test]
     async fn what_is_gone_is_destroyed() {
-        for said in
+        for stderr in
             ["cannot open 'p/i': dataset does not exist", "could not find any snapshots to destroy; check names"]
         {
             let runner = Arc::new(ScriptedRunner::new());
-            runner.on_prefix(&["zfs", "destroy"], Answer::fail(1, said));
+            runner.on_prefix(&["zfs", "destroy"], Answer::fail(1, stderr));
             zfs(runner).destroy("destroy", "p/i@s").await.unwrap();
         }
     }

@@ -1,4 +1,4 @@
-//! Snapshots of a ZFS pool. The head of the `zfs` module describes how a volume is restored.
+//! Snapshots of a ZFS pool. The documentation of the `zfs` module describes how a volume is restored.
 
 use std::collections::BTreeSet;
 use std::path::PathBuf;
@@ -19,10 +19,10 @@ use crate::shift::{self, IdMap};
 use crate::{Attached, Error, Guid, Point, ROOTFS, Snapshots, TreeView, disk, filesystem};
 
 /// The longest time in seconds that a transaction of the pool may take, and with it a snapshot.
-const TRANSACTION: i64 = 60;
+const MAX_TRANSACTION_SECS: i64 = 60;
 
-/// Held by a view of the clone, or by a volume under construction. Some time after it is dropped, the dataset is
-/// destroyed by the next call that it could affect, if only by its use of space.
+/// Keeps the dataset of a view or of a volume under construction. After the lease is dropped, the dataset is destroyed
+/// by the next call that it could affect, if only by its use of space.
 #[derive(Debug)]
 pub(super) struct Lease {
     viewed: Option<Dataset>,
@@ -30,7 +30,7 @@ pub(super) struct Lease {
 }
 
 impl Lease {
-    /// The dataset has become something else, which stays.
+    /// Cancels the cleanup, because the dataset has become a volume.
     pub(super) fn end(&mut self) {
         self.viewed = None;
     }
@@ -70,7 +70,7 @@ impl Snapshots for ZfsStore {
     async fn restore(&self, id: VolumeId, snapshot: SnapshotId) -> Result<Attached, Error> {
         self.destroy_released_views().await;
         self.require(id).await?;
-        // A later base would rule out a rollback.
+        // Release the bases first: a newer snapshot would prevent a rollback.
         self.release_bases_of(id).await;
         let taken = self.find_snapshot(id, snapshot).await?;
         let dataset = self.names.volume(id);
@@ -84,7 +84,7 @@ impl Snapshots for ZfsStore {
         } else {
             self.restore_by_clone(id, &taken).await
         };
-        // A clone restores the snapshot too, whatever the rollback has done.
+        // If the rollback failed, fall back to a clone, which works whatever state the rollback has left.
         if back.is_err() && rolls_back {
             self.restore_by_clone(id, &taken).await?;
         } else {
@@ -140,14 +140,15 @@ impl Snapshots for ZfsStore {
 
     async fn changed_blocks(
         &self,
-        (id, snapshot): (VolumeId, SnapshotId),
+        id: VolumeId,
+        snapshot: SnapshotId,
         view: &TreeView,
         series: VolumeId,
     ) -> Result<Option<ChangedBlocks>, Error> {
         self.compare_with_base(id, snapshot, view, series).await
     }
 
-    async fn keep_base(&self, (id, snapshot): (VolumeId, SnapshotId), series: VolumeId) -> Result<(), Error> {
+    async fn keep_base(&self, id: VolumeId, snapshot: SnapshotId, series: VolumeId) -> Result<(), Error> {
         self.replace_base(&self.find_snapshot(id, snapshot).await?, series).await
     }
 
@@ -157,7 +158,7 @@ impl Snapshots for ZfsStore {
 }
 
 impl ZfsStore {
-    /// Returns whether the snapshot is gone.
+    /// Destroys a snapshot unless it has clones. Returns whether the snapshot is gone.
     pub(super) async fn destroy_unless_cloned(&self, snapshot: &str) -> Result<bool, Error> {
         match self.zfs.try_destroy(snapshot).await {
             Err(error) if has_clones(error.stderr()) => Ok(false),
@@ -211,7 +212,7 @@ impl ZfsStore {
         self.release(&volume).await?;
         let unfinished = self.begin_exchange(id).await;
         self.remove(&next).await?;
-        self.take_place(made, &next).await?;
+        self.move_into_place(made, &next).await?;
         self.replace_by_next(id, unfinished, reading).await
     }
 
@@ -223,9 +224,9 @@ impl ZfsStore {
         reading: RwLockReadGuard<'_, ()>,
     ) -> Result<(), Error> {
         let volume = self.names.volume(id);
-        let old = self.names.branch(id, self.free_branch(id).await?);
+        let old = self.names.branch(id, self.next_branch_number(id).await?);
         self.zfs.rename("move old volume to branches", &volume.name, &old.name).await?;
-        // To read a file, somebody may have mounted it again meanwhile.
+        // A file read may have mounted the old dataset again.
         self.release(&old).await?;
         self.promote_next(id).await?;
         unfinished.finish();
@@ -237,7 +238,7 @@ impl ZfsStore {
         Ok(())
     }
 
-    /// Frees what a branch holds beyond its snapshots. What is reserved for it is reserved for its volume from then on.
+    /// Frees the data that a branch holds beyond its snapshots, and transfers its reservation to the volume.
     pub(super) async fn shrink(&self, id: VolumeId, branch: &Dataset) -> Result<(), Error> {
         let all = self.zfs.get_all(&branch.name, &["createtxg", RESERVED[0], RESERVED[1]]).await?;
         let snapshots = all.iter().filter(|(name, _)| name.contains('@') && !names::is_disk(name));
@@ -247,14 +248,14 @@ impl ZfsStore {
                 self.zfs.rollback("shrink branch", snapshot).await?;
             }
         }
-        self.pass_on_space(&all, Some(&self.names.volume(id))).await
+        self.transfer_reservations(&all, Some(&self.names.volume(id))).await
     }
 
     async fn view_snapshot(&self, taken: &UserSnapshot) -> Result<TreeView, Error> {
         let found = self.zfs.get(&taken.name(), &["creation"]).await?;
         let created = found.and_then(|found| found.bytes("creation")).and_then(|second| i64::try_from(second).ok());
         let view = self.view_clone(&taken.name(), self.origins.read().await).await?;
-        Ok(view.begun_at(created.map(|second| second - TRANSACTION)))
+        Ok(view.begun_at(created.map(|second| second - MAX_TRANSACTION_SECS)))
     }
 
     /// Has a dataset of `views` destroyed once the lease is dropped.
@@ -284,7 +285,7 @@ impl ZfsStore {
         let views = released().clone();
         for view in views {
             match self.remove(&view).await {
-                // Only now: a cancelled call must not forget the view.
+                // Remove the entry only after the dataset, so that a cancelled call does not forget the view.
                 Ok(()) => released().retain(|other| other.name != view.name),
                 Err(error) => tracing::warn!(view = view.name, %error, "cannot remove the view yet"),
             }

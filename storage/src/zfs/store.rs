@@ -34,9 +34,18 @@ pub(super) struct Stamp {
 
 impl ZfsStore {
     pub(super) fn new(zfs: Zfs, block_size: Option<u64>) -> Self {
-        let (origins, unfinished, exchanging, released, unpacking, lacks_bases) = Default::default();
         let names = zfs.names.clone();
-        ZfsStore { zfs, names, origins, unfinished, exchanging, released, unpacking, lacks_bases, block_size }
+        ZfsStore {
+            zfs,
+            names,
+            origins: Default::default(),
+            unfinished: Default::default(),
+            exchanging: Default::default(),
+            released: Default::default(),
+            unpacking: Default::default(),
+            lacks_bases: Default::default(),
+            block_size,
+        }
     }
 
     pub(super) fn unfinished(&self) -> MutexGuard<'_, BTreeSet<VolumeId>> {
@@ -45,7 +54,7 @@ impl ZfsStore {
 
     fn stamp(id: VolumeId, found: &Properties) -> Stamp {
         let ours = found.local(INSTANCE) == Some(id.to_string().as_str());
-        let epoch = found.local(EPOCH).and_then(|text| text.parse().ok()).filter(|_| ours).map(Epoch);
+        let epoch = if ours { found.local(EPOCH).and_then(|text| text.parse().ok()).map(Epoch) } else { None };
         Stamp {
             epoch: epoch.unwrap_or_default(),
             complete: epoch.is_some() && found.local(READY).is_some(),
@@ -59,7 +68,7 @@ impl ZfsStore {
         self.recover(id).await?;
         let found = self.zfs.get(&self.names.volume(id).name, &STAMPS).await?;
         if found.is_none() {
-            // A volume is not lost because its pool is gone for a while.
+            // Do not report the volume as missing if the whole zpool is unavailable.
             self.zfs.check_pool().await?;
         }
         Ok(found.map(|found| Self::stamp(id, &found)))
@@ -96,7 +105,7 @@ impl ZfsStore {
         origin: &str,
     ) -> Result<(), Error> {
         if self.has_zvol(dataset).await? {
-            disk::same(Content::Block, volume.content, origin)?;
+            disk::check_content(Content::Block, volume.content, origin)?;
             let device = self.device(dataset).await?;
             let found = spawn_blocking("measure disk", move || disk::length(&device)).await?;
             let found = found.map_err(|error| self.io("measure disk", error))?;
@@ -143,15 +152,15 @@ impl ZfsStore {
             }
             Origin::Image(fp) => fp,
         };
-        // A clone and its stamps are one transaction: complete or not there. A disk gets its size before the last
-        // stamp, and any volume its space.
-        let whole = volume.content == Content::Files && !volume.accounting.reserves;
+        // A clone and its stamps are created atomically, so it can be marked as complete at once, unless its disk must
+        // be resized or its space reserved first.
+        let is_ready_at_once = volume.content == Content::Files && !volume.accounting.reserves;
         let mut properties = stamps.properties();
-        properties.extend(whole.then_some((READY, "yes")));
+        properties.extend(is_ready_at_once.then_some((READY, "yes")));
         self.clone_image(fp, dataset, &properties, volume.content).await?;
         self.zfs.mount(dataset).await?;
         self.fit(dataset, volume, disk::DEFAULT_SIZE, &format!("image {fp}")).await?;
-        if whole { Ok(()) } else { self.complete(volume, dataset).await }
+        if is_ready_at_once { Ok(()) } else { self.complete(volume, dataset).await }
     }
 
     /// Moves the mount points of volumes to the current path of the state directory: each dataset keeps the path with
@@ -166,7 +175,7 @@ impl ZfsStore {
             if placed.is_none_or(|placed| placed == mount) {
                 continue;
             }
-            // Busy while its guest runs: it is reachable again once the guest has stopped and the pool is opened again.
+            // This fails while the volume's guest runs, and is retried when the pool is opened next.
             let moved = self.zfs.run("move mount point", argv::set(&dataset.name, ("mountpoint", &mount))).await;
             if let Err(error) = moved {
                 tracing::warn!(dataset = dataset.name, %error, "volume is still mounted at its previous path");
@@ -233,7 +242,7 @@ impl Volumes for ZfsStore {
 
     async fn resize(&self, id: VolumeId, size: Option<u64>, accounting: Accounting) -> Result<(), Error> {
         let Stamp { quotas: found, custom, .. } = self.require(id).await?;
-        // ZFS takes its time to set a property, even to the value that it has. A disk has no limit.
+        // Skip unchanged quotas: setting a property is slow, even to its current value. A disk has no limit.
         if found == Quotas::of_files(size, accounting) {
             return Ok(());
         }
@@ -254,7 +263,8 @@ impl Volumes for ZfsStore {
             (Attached::Directory(_), _) => found.size() == size,
         };
         match self.account(&dataset, found, size, accounting).await {
-            // An instance follows the defaults of its pool. Where these have changed and do not fit, it must still start.
+            // A root volume follows the defaults of its pool. If these have changed and do not fit, its instance must
+            // still start.
             Err(error) if has_size && !custom => {
                 tracing::warn!(volume = %id, %error, "the pool's new defaults were not applied to the volume");
                 Ok(())

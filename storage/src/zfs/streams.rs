@@ -42,7 +42,7 @@ impl Streams for ZfsStore {
 }
 
 impl ZfsStore {
-    /// The volume is created last: it makes the branches with its snapshots valid.
+    /// Clones the selected snapshots, and then the volume. The volume is last, because it makes the branches valid.
     async fn clone_all(
         &self,
         from: VolumeId,
@@ -53,8 +53,8 @@ impl ZfsStore {
         let _reading = self.origins.read().await;
         let stamps = self.stamps(to);
         let mut properties = stamps.properties();
-        // The volume that it replaces may have branches.
-        let first = if selection.snapshots.is_empty() { 1 } else { self.free_branch(to.id).await? };
+        // The volume that is replaced may already have branches.
+        let first = if selection.snapshots.is_empty() { 1 } else { self.next_branch_number(to.id).await? };
         for (number, (old, new)) in (first..).zip(&selection.snapshots) {
             let source = self.find_snapshot(from, *old).await?;
             let branch = self.names.branch(to.id, number);
@@ -76,10 +76,10 @@ impl ZfsStore {
                 hidden
             }
         };
-        // The clone and its stamps are one transaction: complete or not there. A disk gets its size before the last
-        // stamp, and any volume its space.
-        let whole = to.content == Content::Files && !to.accounting.reserves;
-        properties.extend(whole.then_some((READY, "yes")));
+        // A clone and its stamps are created atomically, so it can be marked as complete at once, unless its disk must
+        // be resized or its space reserved first.
+        let is_ready_at_once = to.content == Content::Files && !to.accounting.reserves;
+        properties.extend(is_ready_at_once.then_some((READY, "yes")));
         if let Err(error) = self.zfs.try_run(argv::clone(&source, dataset, &properties)).await {
             return Err(self.zfs.clone_failed(error, &source, &properties).await);
         }
@@ -88,7 +88,7 @@ impl ZfsStore {
         }
         self.zfs.mount(dataset).await?;
         self.fit(dataset, to, 0, ORIGIN).await?;
-        if whole { Ok(()) } else { self.complete(to, dataset).await }
+        if is_ready_at_once { Ok(()) } else { self.complete(to, dataset).await }
     }
 
     /// Syncs a mounted dataset to the pool.

@@ -122,8 +122,8 @@ impl PoolStorage {
         self.import.join(format!("{}.making", self.zpool))
     }
 
-    /// Creates the sparse file if the source is one. An existing file of the operator keeps its length. In one of ours,
-    /// remains of an earlier attempt would be taken for another pool.
+    /// Creates the sparse file if the source is a file. An existing file of the operator keeps its length. The default
+    /// file is always truncated, as ZFS would take the remains of an earlier attempt for another pool.
     pub(super) fn make_file(&self) -> io::Result<()> {
         let Source::File { path, size, own } = &self.source else { return Ok(()) };
         if *own {
@@ -148,18 +148,18 @@ impl PoolStorage {
         })
     }
 
-    /// The file with the path of a link that leads to the source device, whichever name the kernel gives it.
+    /// Returns the file that stores the path of a stable link to the source device.
     fn stable_link_file(&self) -> PathBuf {
         self.import.with_extension("link")
     }
 
-    /// Whether our zpool is on a disk. Some cannot be read, such as a drive without a medium.
+    /// Whether the pool's zpool is on a disk. An unreadable disk, such as a drive without a medium, does not match.
     fn is_on(&self, disk: &Path) -> bool {
         zpool::name_on(disk).is_ok_and(|found| found.as_ref() == Some(&self.zpool))
     }
 
-    /// The link that [`Self::remember_disk`] has chosen, if it still leads to our zpool. Disks are not searched by their
-    /// labels, which clones have too, and which guests can write.
+    /// The link that [`Self::remember_disk`] has chosen, if it still leads to our zpool. Disks are not searched by
+    /// their labels, which clones have too, and which guests can write.
     pub(super) fn remembered_disk(&self) -> Option<PathBuf> {
         let link = PathBuf::from(fs::read_to_string(self.stable_link_file()).ok()?);
         self.is_on(&link).then_some(link)
@@ -172,7 +172,7 @@ impl PoolStorage {
             return Ok(());
         }
         let device = fs::canonicalize(source)?;
-        // A disk without a serial number has only the second kind.
+        // A disk without a serial number has only a `by-path` link.
         let directories = ["by-id", "by-path"].into_iter().filter_map(|kind| fs::read_dir(links.join(kind)).ok());
         let mut all = directories.flatten().flatten().map(|entry| entry.path());
         match all.find(|link| fs::canonicalize(link).is_ok_and(|target| target == device)) {

@@ -5,11 +5,11 @@
 //!   instances/<id>/disk     the disk, as /dev/zvol/<root>/instances/<id>/disk
 //! ```
 //!
-//! As a child of its volume, a disk is renamed, destroyed and restored together with it, and one snapshot takes both. Only
-//! clones are made one by one, so a volume is not complete, or has not replaced another one, before it has both.
+//! As a child of its volume, a disk is renamed, destroyed and restored together with it, and one snapshot covers both.
+//! Only clones are made separately, so a volume is marked as complete, or replaces another, only once it has both.
 //!
-//! A disk keeps its form: those of earlier releases stay files, and so do all on zfs-fuse. A disk that arrives as a file,
-//! because nobody has said its size, becomes a zvol when its state is complete.
+//! An existing disk is not converted: disks of earlier releases stay files, and so do all disks on zfs-fuse. A disk
+//! that arrives as a file, because its size is unknown, becomes a zvol when its state is complete.
 
 mod device;
 
@@ -25,9 +25,9 @@ use super::{Flavour, ZfsStore, argv};
 use crate::{Attached, Content, Error, TreeView, disk, filesystem};
 
 /// How long udev may take to announce a device.
-const ANNOUNCE: Duration = Duration::from_secs(30);
+const UDEV_TIMEOUT: Duration = Duration::from_secs(30);
 /// After this time, udev is asked again.
-const OVERDUE: Duration = Duration::from_secs(5);
+const UDEV_RETRIGGER_DELAY: Duration = Duration::from_secs(5);
 
 impl ZfsStore {
     /// Whether a new volume with this content gets a zvol.
@@ -41,7 +41,7 @@ impl ZfsStore {
             return Ok(false);
         }
         let directory = dataset.mount.clone();
-        let look = spawn_blocking("look for disk", move || disk::is_elsewhere(&directory));
+        let look = spawn_blocking("look for disk", move || disk::has_external_disk(&directory));
         look.await?.map_err(|error| self.io("look for disk", error))
     }
 
@@ -49,7 +49,7 @@ impl ZfsStore {
     pub(super) async fn device(&self, dataset: &Dataset) -> Result<PathBuf, Error> {
         let name = names::disk(&dataset.name);
         let since = Instant::now();
-        let mut there = false;
+        let mut dataset_exists = false;
         let mut has_asked = false;
         loop {
             let looked_for = name.clone();
@@ -57,18 +57,18 @@ impl ZfsStore {
             if ready.map_err(|error| self.io("look for device", error))? {
                 return Ok(device::link(&name));
             }
-            if !there && !self.zfs.exists(&name).await? {
+            if !dataset_exists && !self.zfs.exists(&name).await? {
                 return Err(Error::not_found(format!("disk {name}, which another program may have destroyed,")));
             }
-            there = true;
-            if !has_asked && since.elapsed() > OVERDUE {
+            dataset_exists = true;
+            if !has_asked && since.elapsed() > UDEV_RETRIGGER_DELAY {
                 has_asked = true;
                 let missing = name.clone();
                 if let Err(error) = spawn_blocking("announce device", move || device::announce(&missing)).await? {
                     tracing::warn!(disk = name, %error, "cannot ask udev for the link to a zvol");
                 }
             }
-            if since.elapsed() > ANNOUNCE {
+            if since.elapsed() > UDEV_TIMEOUT {
                 let why = format!("{} did not appear: is udev running?", device::link(&name).display());
                 return Err(self.io("look for device", io::Error::new(io::ErrorKind::TimedOut, why)));
             }
@@ -98,7 +98,7 @@ impl ZfsStore {
         self.zfs.run("clone disk", argv::clone_disk(&from, &names::disk(dataset))).await
     }
 
-    /// Changes the size of a zvol. What is beyond a smaller one is lost.
+    /// Changes the size of a zvol. Shrinking discards the data beyond the new size.
     pub(super) async fn set_zvol_size(&self, dataset: &Dataset, size: u64) -> Result<(), Error> {
         let size = disk::rounded(size).to_string();
         self.zfs.run("resize disk", argv::set(&names::disk(&dataset.name), ("volsize", &size))).await
@@ -109,14 +109,14 @@ impl ZfsStore {
         if size != found {
             self.set_zvol_size(dataset, size).await?;
         }
-        // Always, as an earlier call may have been cut off here.
+        // Move the partition table even if the size is unchanged: an earlier call may have been interrupted here.
         let device = self.device(dataset).await?;
-        let settle = move || disk::has_grown(&File::options().read(true).write(true).open(device)?, size);
+        let settle = move || disk::extend_partition_table(&File::options().read(true).write(true).open(device)?, size);
         spawn_blocking("grow disk", settle).await?.map_err(|error| self.io("grow disk", error))
     }
 
-    /// Moves the disk of a mounted volume under construction from its file, if it has one, to a zvol of this size, or that
-    /// of the file. `block` is the wanted size of its blocks.
+    /// Moves the disk of a mounted volume under construction from its file, if it has one, to a zvol of this size, or
+    /// that of the file. `block` is the wanted size of its blocks.
     pub(super) async fn move_to_zvol(
         &self,
         dataset: &Dataset,
@@ -141,7 +141,7 @@ impl ZfsStore {
         let copy = move || -> io::Result<()> {
             let from = File::open(&file)?;
             let to = File::options().write(true).open(device)?;
-            // A device without space only reports an I/O error.
+            // Check the space first: a zvol in a full pool only reports an I/O error.
             if std::os::unix::fs::MetadataExt::blocks(&from.metadata()?) * 512 > filesystem::free(&directory)? {
                 return Err(io::ErrorKind::StorageFull.into());
             }
@@ -154,7 +154,7 @@ impl ZfsStore {
 
     /// Empties a zvol that holds an earlier state.
     async fn empty_zvol(&self, dataset: &Dataset, size: u64) -> Result<(), Error> {
-        // What is cut off is freed, but one block has to stay.
+        // Shrinking frees the data, except for the one block that a zvol must keep.
         self.set_zvol_size(dataset, disk::BLOCK).await?;
         let device = self.device(dataset).await?;
         let clear = move || -> io::Result<()> {
@@ -167,7 +167,7 @@ impl ZfsStore {
         self.set_zvol_size(dataset, size).await
     }
 
-    /// Writes what the system still holds of a mounted volume's disk, if that is a zvol.
+    /// Flushes the host's cache of a mounted volume's disk, if the disk is a zvol.
     pub(super) async fn sync_zvol(&self, dataset: &Dataset) -> Result<(), Error> {
         if !self.has_zvol(dataset).await? {
             return Ok(());

@@ -9,8 +9,8 @@ use std::path::{Path, PathBuf};
 use basalt_runtime::block_in_place;
 
 /// Offset of the label's list of names and values, and the length that is read: the name is the second entry.
-const LIST: u64 = 16 << 10;
-const ENOUGH: usize = 1 << 10;
+const NVLIST_OFFSET: u64 = 16 << 10;
+const READ_BYTES: usize = 1 << 10;
 /// The list's encoding (XDR), and the length of its head: four bytes for the encoding, a version and flags.
 const XDR: u8 = 1;
 const HEAD: usize = 12;
@@ -21,12 +21,13 @@ pub(crate) fn name_on(vdev: &Path) -> io::Result<Option<String>> {
     Ok(find(vdev)?.map(|(_, name)| name))
 }
 
-/// The file or device with the label of the zpool on this one, which has it itself if there is none yet.
+/// Returns the file, device or partition that has the zpool's label, or `vdev` itself if there is no label yet.
 pub(crate) fn labelled(vdev: &Path) -> io::Result<PathBuf> {
     Ok(find(vdev)?.map_or_else(|| vdev.to_owned(), |(labelled, _)| labelled))
 }
 
-/// ZFS in the kernel makes a partition on a whole disk, and writes the label there.
+/// Returns the path of the label and the zpool's name. On a whole disk, OpenZFS writes the label to the first
+/// partition.
 fn find(vdev: &Path) -> io::Result<Option<(PathBuf, String)>> {
     for path in std::iter::once(vdev.to_owned()).chain(partition(vdev)) {
         if let Some(name) = read(&path)? {
@@ -38,7 +39,10 @@ fn find(vdev: &Path) -> io::Result<Option<(PathBuf, String)>> {
 
 /// The first partition of a disk, as udev and ZFS call it.
 fn partition(disk: &Path) -> Option<PathBuf> {
-    let name = disk.to_str().filter(|_| disk.starts_with("/dev"))?;
+    if !disk.starts_with("/dev") {
+        return None;
+    }
+    let name = disk.to_str()?;
     let between = match name.ends_with(|last: char| last.is_ascii_digit()) {
         _ if disk.starts_with("/dev/disk") || disk.starts_with("/dev/zvol") => "-part",
         true => "p",
@@ -53,8 +57,8 @@ fn read(vdev: &Path) -> io::Result<Option<String>> {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
             other => other?,
         };
-        let mut list = [0; ENOUGH];
-        match file.read_exact_at(&mut list, LIST) {
+        let mut list = [0; READ_BYTES];
+        match file.read_exact_at(&mut list, NVLIST_OFFSET) {
             Err(error) if matches!(error.kind(), io::ErrorKind::UnexpectedEof | io::ErrorKind::IsADirectory) => {
                 Ok(None)
             }
@@ -64,9 +68,12 @@ fn read(vdev: &Path) -> io::Result<Option<String>> {
 }
 
 fn name(list: &[u8]) -> Option<String> {
-    let mut pairs = list.get(HEAD..).filter(|_| list.first() == Some(&XDR))?;
+    if list.first() != Some(&XDR) {
+        return None;
+    }
+    let mut pairs = list.get(HEAD..)?;
     loop {
-        // Each pair begins with its length in this encoding, then with that in another one.
+        // Each pair begins with its encoded length and its decoded length.
         let length = number(pairs)?;
         let pair = pairs.get(8..length)?;
         let (key, value) = text(pair)?;
@@ -81,7 +88,7 @@ fn number(bytes: &[u8]) -> Option<usize> {
     usize::try_from(u32::from_be_bytes(*bytes.first_chunk()?)).ok()
 }
 
-/// A text, and what follows it.
+/// Parses an XDR string, and returns it with the remaining bytes.
 fn text(bytes: &[u8]) -> Option<(&str, &[u8])> {
     let length = number(bytes)?;
     let text = std::str::from_utf8(bytes.get(4..)?.get(..length)?).ok()?;
@@ -115,8 +122,8 @@ mod tests {
         for end in 0..LABEL.len() - 2 {
             assert_eq!(name(&LABEL[..end]), None, "{end}");
         }
-        assert_eq!(name(&[0; ENOUGH]), None);
-        assert_eq!(name(&[1; ENOUGH]), None);
-        assert_eq!(name(&[255; ENOUGH]), None);
+        assert_eq!(name(&[0; READ_BYTES]), None);
+        assert_eq!(name(&[1; READ_BYTES]), None);
+        assert_eq!(name(&[255; READ_BYTES]), None);
     }
 }

@@ -45,7 +45,7 @@ async fn describe(store: &Store, (volume, series): (VolumeId, VolumeId), map: &m
     let snapshot = SnapshotId(id().0);
     store.snapshots.take(volume, snapshot).await?;
     let view = store.snapshots.view(volume, Point::Snapshot(snapshot)).await?;
-    let changed = store.snapshots.changed_blocks((volume, snapshot), &view, series).await?;
+    let changed = store.snapshots.changed_blocks(volume, snapshot, &view, series).await?;
     let state = State { view: Arc::new(view.with_changed_blocks(changed)), live: false };
     let earlier = std::mem::take(map);
     let mut found = Vec::new();
@@ -55,7 +55,7 @@ async fn describe(store: &Store, (volume, series): (VolumeId, VolumeId), map: &m
     let read = bytes_read() - before;
     delta::describe(state, &mut expected).await?;
     assert!(found == expected, "a change was overlooked");
-    store.snapshots.keep_base((volume, snapshot), series).await?;
+    store.snapshots.keep_base(volume, snapshot, series).await?;
     store.snapshots.remove(volume, snapshot).await?;
     Ok(read < SIZE / 2)
 }

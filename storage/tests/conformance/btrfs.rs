@@ -213,7 +213,7 @@ async fn holes_stay_holes(store: &Store) -> Result<(), Error> {
         let mut build = native.build(&to, None).await?;
         for (base, point) in [(None, taken[0]), (Some(taken[0]), taken[1])] {
             let mut stream = Vec::new();
-            format.send(volume, (base, point), &mut stream, &Progress::new()).await?;
+            format.send(volume, base, point, &mut stream, &Progress::new()).await?;
             // Whether holes are left out depends on the kernel.
             println!("{}: {} bytes", format.format(), stream.len());
             build.receive(point, point.into(), &mut stream.as_slice(), &Progress::new()).await?;
@@ -280,7 +280,7 @@ async fn subvolumes_of_guests(store: &Store, mount: &Path) -> Result<(), Error> 
     let native = store.native.as_ref().unwrap();
     for snapshot in taken {
         let mut stream = Vec::new();
-        native.send(volume, (base, snapshot), &mut stream, &Progress::new()).await?;
+        native.send(volume, base, snapshot, &mut stream, &Progress::new()).await?;
         let mut build = native.build(&sent, base).await?;
         build.receive(snapshot, snapshot.into(), &mut stream.as_slice(), &Progress::new()).await?;
         build.finish().await?;

@@ -109,7 +109,7 @@ fn make_plan(world: &mut World, at: NodeId, id: InstanceId) {
             world.node(at).tasks.insert(id, task);
             return;
         }
-        if moving.from == at && !instance.placement.is_tended() {
+        if moving.from == at && !instance.placement.is_supervised() {
             return;
         }
     }
@@ -153,7 +153,7 @@ fn step(world: &mut World, at: NodeId, id: InstanceId) -> Result<(), String> {
         world.node(at).tasks.get_mut(&id).expect("it was there").next += 1;
         return Ok(());
     };
-    if node.replica.state.instances.get(&id).is_none_or(|i| !i.placement.is_tended()) {
+    if node.replica.state.instances.get(&id).is_none_or(|i| !i.placement.is_supervised()) {
         node.tasks.remove(&id);
         return Ok(());
     }

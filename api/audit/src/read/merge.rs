@@ -55,7 +55,7 @@ pub fn merge(mut parts: Vec<(NodeId, Part)>, mut cursor: Cursor, limit: usize) -
     let mut page = Vec::new();
     while page.len() < limit {
         let newest = parts.iter_mut().max_by_key(|(_, part)| (next(part).map(|at| at.time), !part.records.is_empty()));
-        // A member whose scan has stopped early may have newer records than all that the others have left.
+        // Stop at a member whose scan ended early: its unread records may be newer than those of the other members.
         let Some(found) = newest.and_then(|(_, part)| part.records.pop()) else { break };
         page.push(found);
     }

@@ -18,7 +18,7 @@ pub enum Reader {
     Everything,
     Tenant {
         identity: String,
-        /// Names, each with the time of its creation: an earlier project of that name had another tenant.
+        /// Project names with their creation times: an earlier project of the same name belonged to another tenant.
         projects: BTreeMap<String, String>,
     },
 }
@@ -41,7 +41,7 @@ impl Reader {
         if record.identity == *identity || record.owner == *identity && !identity.is_empty() {
             return Some(record);
         }
-        // Staff may have made the token.
+        // Hide the owner of the token, who may be one of the provider's staff.
         record.owner.clear();
         record.owner_name.clear();
         record.address.clear();
@@ -49,7 +49,7 @@ impl Reader {
             record.identity = PROVIDER.into();
             record.name.clear();
             record.method.clear();
-            // Staff get errors that name hosts and other projects. Those of operations also reach tenants as events.
+            // Errors for staff can name hosts and other projects. Tenants see operation errors in events anyway.
             if record.kind != Kind::Operation {
                 record.error.clear();
             }
@@ -73,10 +73,7 @@ pub struct Query {
 }
 
 impl Query {
-    /// Reads the parameters of a request.
-    ///
-    /// # Errors
-    /// Names the parameter that is wrong.
+    /// Parses the query parameters of a request.
     pub fn parse<'a>(reader: Reader, parameter: impl Fn(&str) -> Option<&'a str>) -> Result<Self, Error> {
         let time = |name| parameter(name).map(clock::parse).transpose().map_err(|why| Error::invalid(name, why));
         let limit = parameter("limit").map_or(Some(DEFAULT_LIMIT), |text| text.parse().ok());
@@ -104,7 +101,7 @@ impl Query {
         })
     }
 
-    /// Returns texts that the line of each selected record contains. Searching them is faster than parsing.
+    /// Returns substrings that the JSON line of every matching record contains. A search is faster than parsing.
     pub(super) fn needles(&self) -> Vec<String> {
         let only_project = match &self.reader {
             Reader::Tenant { projects, .. } if projects.len() == 1 => projects.keys().next(),
@@ -117,7 +114,8 @@ impl Query {
         texts.filter_map(needle).collect()
     }
 
-    /// Returns the record as the reader sees it, if it is selected. Filters apply to that form, so they reveal nothing else.
+    /// Returns the record as the reader sees it, if it matches. Filters see only that form, so they leak no hidden
+    /// field.
     pub(super) fn select(&self, record: Record) -> Option<(Timestamp, Record)> {
         let record = self.reader.shown(record)?;
         let time = clock::parse(&record.time).ok()?;
@@ -132,7 +130,7 @@ impl Query {
         if is_selected { Some((time, self.search(record)?)) } else { None }
     }
 
-    /// Describes a record that the reader may see, and returns it if it has all the words that are searched.
+    /// Adds the description to a record that the reader may see, and returns it if it contains all search words.
     pub fn search(&self, mut record: Record) -> Option<Record> {
         words::describe(&mut record);
         if self.search_words.is_empty() {

@@ -14,7 +14,7 @@ use super::{Part, Position, Query};
 use crate::segments::{self, if_present};
 
 /// Bytes read at a time. Records are much shorter.
-const BLOCK: u64 = 256 << 10;
+const BLOCK_BYTES: u64 = 256 << 10;
 
 /// Returns the selected records with sequence numbers below `before`. Stops at the limit, or after the first block that
 /// ends later than `deadline`. Blocks.
@@ -51,11 +51,11 @@ pub(super) fn scan(directory: &Path, query: &Query, before: u64, deadline: Insta
 
 /// Returns the block that ends at `end`, without the line that begins before it.
 fn lines_before<'a>(file: &File, end: u64, buffer: &'a mut Vec<u8>) -> io::Result<&'a [u8]> {
-    let from = end.saturating_sub(BLOCK);
+    let from = end.saturating_sub(BLOCK_BYTES);
     buffer.resize((end - from) as usize, 0);
     file.read_exact_at(buffer, from)?;
     // A block without a line break is damage, and is consumed whole.
-    let first = memchr::memchr(b'\n', &buffer[..buffer.len() - 1]).filter(|_| from > 0);
+    let first = if from > 0 { memchr::memchr(b'\n', &buffer[..buffer.len() - 1]) } else { None };
     Ok(&buffer[first.map_or(0, |at| at + 1)..])
 }
 

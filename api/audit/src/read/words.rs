@@ -1,9 +1,9 @@
-//! Describes records in words. The server does that when it reads them, so that a search finds what clients show, also in
-//! the records of earlier releases.
+//! Human-readable descriptions of records. They are generated on reading, so that a search matches the text that
+//! clients show, also in records written by earlier releases.
 
 use basalt_types::audit::{Kind, Record};
 
-/// By verb and end of the route, the requests that their route does not describe well.
+/// Method, route suffix and description of the requests for which the generated description would be unclear.
 const REQUESTS: &[(&str, &str, &str)] = &[
     ("PUT", "/1.0", "Change server"),
     ("PATCH", "/1.0", "Change server"),

@@ -20,7 +20,7 @@ fn path(url: &str) -> String {
     basalt_types::unescaped(url.split('?').next().unwrap_or_default())
 }
 
-/// Returns the end of an operation, without its caller.
+/// Returns the record for an event that ends an operation. The caller's fields are empty.
 pub(crate) fn end(event: &Published) -> Option<Record> {
     let operation = metadata::<Operation>(event).filter(Operation::is_final)?;
     let resources = operation.resources.unwrap_or_default();
@@ -39,7 +39,7 @@ pub(crate) fn end(event: &Published) -> Option<Record> {
     Some(record)
 }
 
-/// Returns what a request has done to another object than the one at its path.
+/// Returns the record for a side effect of a request on an object other than the one in the request path.
 pub(crate) fn traced(trace: &Trace, view: &StateView) -> Record {
     let project = ProjectName::new(trace.project.as_str()).ok();
     let address = trace.who.seen.address.parse::<SocketAddr>();
@@ -55,7 +55,7 @@ pub(crate) fn traced(trace: &Trace, view: &StateView) -> Record {
     }
 }
 
-/// Returns what has happened without a request.
+/// Returns the record for a lifecycle event that no request caused.
 pub(crate) fn unrequested(event: &Published) -> Option<Record> {
     if event.is_requested {
         return None;

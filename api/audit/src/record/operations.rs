@@ -5,10 +5,10 @@ use std::time::{Duration, Instant};
 
 use basalt_types::audit::{Kind, Record};
 
-/// Time after which an operation that has ended counts as started by no request.
-const UNCLAIMED: Duration = Duration::from_secs(3);
+/// Time after which a finished operation is recorded without a request.
+const UNCLAIMED_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// Halves that wait for their counterpart, by the id of the operation.
+/// Requests and operation ends that wait for their counterpart, by operation id.
 #[derive(Debug, Default)]
 pub(crate) struct Operations {
     started: BTreeMap<String, Record>,
@@ -36,7 +36,7 @@ impl Operations {
 
     /// Returns the records whose counterpart will not come.
     pub(crate) fn expired(&mut self, now: Instant, is_known: impl Fn(&str) -> bool) -> Vec<Record> {
-        let ends = self.ended.extract_if(.., |_, (at, _)| *at + UNCLAIMED <= now).map(|(_, (_, end))| end);
+        let ends = self.ended.extract_if(.., |_, (at, _)| *at + UNCLAIMED_TIMEOUT <= now).map(|(_, (_, end))| end);
         let forgotten = self.started.extract_if(.., |id, _| !is_known(id));
         ends.chain(forgotten.map(|(_, request)| unfinished(request, "the result of the operation is unknown")))
             .collect()
@@ -90,7 +90,7 @@ mod tests {
         operations.started(request("running"));
         assert_eq!(operations.expired(now, |_| true), []);
         let ids = |records: Vec<Record>| records.into_iter().map(|record| record.operation).collect::<Vec<_>>();
-        assert_eq!(ids(operations.expired(now + UNCLAIMED, |id| id == "running")), ["scheduled", "forgotten"]);
+        assert_eq!(ids(operations.expired(now + UNCLAIMED_TIMEOUT, |id| id == "running")), ["scheduled", "forgotten"]);
         assert_eq!(ids(operations.remaining()), ["running"]);
     }
 }

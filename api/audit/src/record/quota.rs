@@ -16,8 +16,8 @@ fn reached(project: &str, key: &str) -> Record {
     }
 }
 
-/// Returns the record for a limit that has refused a request or an operation. Refusals of the state have no type for this,
-/// but their texts are fixed by the feature level.
+/// Returns a `quota-reached` record if a project limit caused the failure. The state machine has no error type for this
+/// case, but the feature level fixes its error texts.
 pub(crate) fn refused_by(failed: &Record) -> Option<Record> {
     let (before, why) = failed.error.split_once(": project ").or_else(|| failed.error.split_once(": the image "))?;
     let key = before.rsplit(' ').next().filter(|key| key.starts_with("limits."))?;
@@ -25,13 +25,14 @@ pub(crate) fn refused_by(failed: &Record) -> Option<Record> {
     (is_reached && failed.role != Some(Role::Outsider)).then(|| reached(&failed.project, key))
 }
 
-/// The projects that were over their traffic limit at the last look, by their time of creation. That limit refuses nothing.
+/// Creation times of the projects that exceeded their traffic limit at the last check. This limit causes no refusal
+/// from which it could be detected.
 #[derive(Debug, Default)]
 pub(crate) struct Traffic(Option<BTreeSet<Timestamp>>);
 
 impl Traffic {
-    /// Returns a record for each project that has reached the limit since the last look.
-    pub(crate) fn look(&mut self, state: &ClusterState) -> Vec<Record> {
+    /// Returns a record for each project that has reached the limit since the last check.
+    pub(crate) fn newly_exceeded(&mut self, state: &ClusterState) -> Vec<Record> {
         let over = || state.projects.values().filter(|project| project.over_traffic.is_some());
         let Some(known) = self.0.replace(over().map(|project| project.created_at).collect()) else { return Vec::new() };
         let new = over().filter(|project| !known.contains(&project.created_at));
@@ -51,7 +52,7 @@ mod tests {
     fn a_traffic_limit_is_recorded_once() {
         let mut traffic = Traffic::default();
         let mut state = ClusterState::default();
-        assert_eq!(traffic.look(&state), []);
+        assert_eq!(traffic.newly_exceeded(&state), []);
         let project = Project {
             name: ProjectName::new("shop").unwrap(),
             description: String::new(),
@@ -61,8 +62,8 @@ mod tests {
             over_traffic: Some(Crossing { month: 1, sent: 1 }),
         };
         state.projects.insert(project.name.clone(), project);
-        assert_eq!(traffic.look(&state), [reached("shop", "limits.traffic")]);
-        assert_eq!(traffic.look(&state), []);
-        assert_eq!(Traffic::default().look(&state), [], "after a restart");
+        assert_eq!(traffic.newly_exceeded(&state), [reached("shop", "limits.traffic")]);
+        assert_eq!(traffic.newly_exceeded(&state), []);
+        assert_eq!(Traffic::default().newly_exceeded(&state), [], "after a restart");
     }
 }

@@ -5,11 +5,11 @@ use std::net::{IpAddr, Ipv6Addr};
 
 use basalt_types::audit::{Kind, Record, Role};
 
-/// Most sources in a minute, of untrusted and of trusted callers each. All further ones share one sum.
-const SOURCES: usize = 100;
-/// Refusals of one source in a minute that have records of their own.
-const SINGLE_UNTRUSTED: u64 = 3;
-const SINGLE_TRUSTED: u64 = 60;
+/// Maximum number of sources per minute, for untrusted and for trusted callers each. Further sources share one sum.
+const MAX_SOURCES: usize = 100;
+/// Number of refusals per source and minute that are recorded individually.
+const MAX_INDIVIDUAL_UNTRUSTED: u64 = 3;
+const MAX_INDIVIDUAL_TRUSTED: u64 = 60;
 
 #[derive(Debug, Default)]
 struct Source {
@@ -28,16 +28,17 @@ impl Refusals {
     /// Returns the record if it is to be written now.
     pub(crate) fn add(&mut self, record: Record, is_trusted: bool) -> Option<Record> {
         let has_failed = record.status == 0 || record.status >= 400 || !record.error.is_empty();
-        // These succeed only with a secret. Downloading a public image needs none, and a POST that
-        // creates nothing, such as the inspection of a link, can be repeated.
+        // Only a caller that knows a secret can log in or create an object. Other requests of untrusted callers are
+        // summed: downloading a public image needs no secret, and a POST that creates nothing can be repeated.
         let has_proved = !has_failed && (record.kind == Kind::Login || record.verb == "POST" && record.status != 200);
         let (sources, source, single) = match record.status {
-            401 | 403 | 429 if is_trusted => (&mut self.trusted, record.identity.clone(), SINGLE_TRUSTED),
+            401 | 403 | 429 if is_trusted => (&mut self.trusted, record.identity.clone(), MAX_INDIVIDUAL_TRUSTED),
             _ if is_trusted || has_proved => return Some(record),
-            _ => (&mut self.untrusted, network(&record.address), SINGLE_UNTRUSTED),
+            _ => (&mut self.untrusted, network(&record.address), MAX_INDIVIDUAL_UNTRUSTED),
         };
         let key = (source, has_failed);
-        let key = if sources.len() < SOURCES || sources.contains_key(&key) { key } else { (String::new(), has_failed) };
+        let key =
+            if sources.len() < MAX_SOURCES || sources.contains_key(&key) { key } else { (String::new(), has_failed) };
         let source = sources.entry(key).or_default();
         source.seen += 1;
         if source.seen <= single {
@@ -49,14 +50,14 @@ impl Refusals {
         None
     }
 
-    /// Ends the minute.
+    /// Returns the summary records, and resets the counters for the next minute.
     pub(crate) fn sums(&mut self) -> Vec<Record> {
         let Refusals { untrusted, trusted } = std::mem::take(self);
         untrusted.into_values().chain(trusted.into_values()).filter_map(|source| source.sum).collect()
     }
 }
 
-/// An IPv6 host can choose any address in its /64.
+/// Returns the source that an address counts as. IPv6 is grouped by /64, in which a host can choose any address.
 fn network(address: &str) -> String {
     match address.parse() {
         Ok(IpAddr::V6(address)) => Ipv6Addr::from_bits(address.to_bits() >> 64 << 64).to_string(),
@@ -103,7 +104,7 @@ mod tests {
 
     #[test]
     fn many_addresses_take_bounded_memory_and_are_all_counted() {
-        for (prefix, sources) in [("2001:db8::", 1), ("2001:db8:", SOURCES + 1)] {
+        for (prefix, sources) in [("2001:db8::", 1), ("2001:db8:", MAX_SOURCES + 1)] {
             let mut refusals = Refusals::default();
             let address = |n: u64| if sources == 1 { format!("{prefix}{n:x}") } else { format!("{prefix}{n:x}::1") };
             let single = (0..5000).filter_map(|n| refusals.add(refused(&address(n), ""), false)).count() as u64;

@@ -8,7 +8,7 @@ use basalt_types::audit::{Record, Role};
 use super::scrub::shortened;
 
 /// Longest name, in bytes.
-const LONGEST: usize = 256;
+const MAX_NAME_BYTES: usize = 256;
 
 /// Returns `METHOD/ID`; empty if the caller has no credentials.
 pub fn identity(who: &Identity) -> String {
@@ -40,14 +40,14 @@ pub fn record(who: &Identity, view: &StateView) -> Record {
     }
     let login = who.seen.login.and_then(|id| view.access.logins.open.get(&id));
     let id = who.id();
-    // A token can make tokens. All of them belong to whoever made the first.
+    // A token can create further tokens. All of them belong to the identity that created the first.
     let maker_of = |id: &IdentityId| view.access.identities.get(id)?.maker().cloned();
     let owner = std::iter::successors(id.as_ref().and_then(maker_of), maker_of).last();
     Record {
         identity: identity(who),
-        name: id.map(|_| shortened(&who.name(view), LONGEST)).unwrap_or_default(),
+        name: id.map(|_| shortened(&who.name(view), MAX_NAME_BYTES)).unwrap_or_default(),
         method: login.map_or(who.seen.protocol.as_str(), |login| login.source.as_str()).into(),
-        owner_name: owner.as_ref().map(|id| shortened(&identity::name(view, id), LONGEST)).unwrap_or_default(),
+        owner_name: owner.as_ref().map(|id| shortened(&identity::name(view, id), MAX_NAME_BYTES)).unwrap_or_default(),
         owner: owner.map(|id| id.to_string()).unwrap_or_default(),
         ..Record::default()
     }

@@ -7,12 +7,12 @@ use serde_json::{Map, Value};
 
 use super::scrub::{OMITTED, shortened};
 
-/// Most names in a record, and the most bytes of each.
-const MOST_KEYS: usize = 32;
-const LONGEST_KEY: usize = 64;
+/// Maximum number of key names in a record, and maximum length of each in bytes.
+const MAX_KEYS: usize = 32;
+const MAX_KEY_BYTES: usize = 64;
 
 /// The fields besides `config` and `devices` that requests can change. Clients also send back read-only ones.
-const EDITABLE: &str = "addresses auto_update backends certificate description disabled egress entries ephemeral \
+const EDITABLE_FIELDS: &str = "addresses auto_update backends certificate description disabled egress entries ephemeral \
                         expires_at failure_domain groups ingress members name permissions ports profiles projects \
                         properties public restricted roles target type";
 
@@ -22,8 +22,8 @@ pub fn field<'a>(body: &'a Value, name: &str) -> Option<&'a Value> {
     body.get(name).or_else(|| other_case().map(|(_, value)| value))
 }
 
-/// Returns the keys and devices in `body` that differ from the object `before`, and the fields that differ from those that
-/// it has. If `body` `replaces` the object, the keys and devices that it lacks count too.
+/// Returns the names of the keys, devices and fields in `body` that differ from the object `before`. Fields that
+/// `before` lacks are ignored. If `replaces` is set, keys and devices that are missing from `body` count as changed.
 pub fn changed(body: &Value, before: &Value, replaces: bool) -> Vec<String> {
     let mut names = BTreeSet::new();
     if let Some(config) = field(body, "config").and_then(Value::as_object) {
@@ -40,15 +40,15 @@ pub fn changed(body: &Value, before: &Value, replaces: bool) -> Vec<String> {
         let removed = names_in(&before["devices"]).filter(|name| replaces && !devices.contains_key(*name));
         names.extend(different.chain(removed).map(|name| format!("devices.{name}")));
     }
-    for name in EDITABLE.split(' ') {
+    for name in EDITABLE_FIELDS.split(' ') {
         if let Some(given) = field(body, name).filter(|given| !given.is_null())
             && before.get(name).is_some_and(|present| !is_equivalent(given, present))
         {
             names.insert(name.to_owned());
         }
     }
-    let more = (names.len() > MOST_KEYS).then(|| OMITTED.to_owned());
-    names.iter().take(MOST_KEYS).map(|name| shortened(name, LONGEST_KEY)).chain(more).collect()
+    let more = (names.len() > MAX_KEYS).then(|| OMITTED.to_owned());
+    names.iter().take(MAX_KEYS).map(|name| shortened(name, MAX_KEY_BYTES)).chain(more).collect()
 }
 
 fn names_in(object: &Value) -> impl Iterator<Item = &String> {
@@ -107,6 +107,6 @@ mod tests {
     fn a_record_has_room_for_few_names() {
         let config: Map<String, Value> = (0..100).map(|n| (format!("{n}{}", "k".repeat(500)), json!("v"))).collect();
         let names = changed(&json!({"config": config}), &Value::Null, false);
-        assert_eq!((names.len(), names[0].len()), (MOST_KEYS + 1, LONGEST_KEY + OMITTED.len()));
+        assert_eq!((names.len(), names[0].len()), (MAX_KEYS + 1, MAX_KEY_BYTES + OMITTED.len()));
     }
 }

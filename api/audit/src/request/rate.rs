@@ -11,7 +11,7 @@ pub const PER_SECOND: u32 = 20;
 const INTERVAL: Duration = Duration::from_millis(1000 / PER_SECOND as u64);
 /// Requests that a tenant who has been idle may send at once.
 const BURST: u32 = 1000;
-const LONGEST_DELAY: Duration = Duration::from_secs(10);
+const MAX_DELAY: Duration = Duration::from_secs(10);
 
 /// What to do with a request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -34,7 +34,7 @@ impl Rate {
         let restored = self.0.entry(tenant.to_owned()).or_insert(now);
         let next = now.max(*restored) + INTERVAL;
         let delay = (next - now).saturating_sub(INTERVAL * BURST);
-        if delay > LONGEST_DELAY {
+        if delay > MAX_DELAY {
             return Admission::Refused(delay.as_secs() + 1);
         }
         *restored = next;
@@ -54,7 +54,7 @@ mod tests {
         let now = Instant::now();
         let answers: Vec<Admission> = (0..1300).map(|_| rate.admit("shop", now)).collect();
         assert_eq!(answers[999..=1000], [AT_ONCE, Admission::After(INTERVAL)]);
-        assert_eq!(answers[1199..=1200], [Admission::After(LONGEST_DELAY), Admission::Refused(11)]);
+        assert_eq!(answers[1199..=1200], [Admission::After(MAX_DELAY), Admission::Refused(11)]);
         assert_eq!(rate.admit("other", now), AT_ONCE);
         assert_eq!(rate.admit("shop", now + Duration::from_secs(11)), AT_ONCE);
         rate.admit("third", now + Duration::from_secs(100));

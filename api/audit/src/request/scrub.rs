@@ -6,16 +6,16 @@ use serde_json::Value;
 
 /// Stands for text that was left out.
 pub(crate) const OMITTED: &str = "…";
-/// Longest error, in bytes: before and after cleaning.
-const LONGEST_INPUT: usize = 4096;
-const LONGEST_ERROR: usize = 400;
+/// Maximum length of an error text in bytes, before and after scrubbing.
+const MAX_INPUT_BYTES: usize = 4096;
+const MAX_ERROR_BYTES: usize = 400;
 /// Shorter values are removed only where they are quoted: they are also parts of ordinary words and numbers.
-const SHORTEST_VALUE: usize = 4;
-const MOST_VALUES: usize = 1000;
+const MIN_VALUE_BYTES: usize = 4;
+const MAX_VALUES: usize = 1000;
 /// Fields and query parameters that name an object or a kind, rather than hold a value.
-const NAMES: [&str; 8] = ["action", "name", "network", "pool", "profiles", "project", "target", "type"];
+const NAME_FIELDS: [&str; 8] = ["action", "name", "network", "pool", "profiles", "project", "target", "type"];
 
-/// Returns at most `limit` bytes of a text, and a mark if there were more.
+/// Truncates a text to `limit` bytes, and appends an ellipsis if it was longer.
 pub fn shortened(text: &str, limit: usize) -> String {
     if text.len() <= limit { text.to_owned() } else { format!("{}{OMITTED}", &text[..text.floor_char_boundary(limit)]) }
 }
@@ -29,7 +29,7 @@ pub struct Scrubber<'a> {
 impl<'a> Scrubber<'a> {
     /// Adds a query parameter or a field.
     pub fn add(&mut self, name: &str, value: &'a str) {
-        if value.len() >= SHORTEST_VALUE && self.values.len() < MOST_VALUES && !NAMES.contains(&name) {
+        if value.len() >= MIN_VALUE_BYTES && self.values.len() < MAX_VALUES && !NAME_FIELDS.contains(&name) {
             self.values.push(value);
         }
     }
@@ -44,8 +44,8 @@ impl<'a> Scrubber<'a> {
         }
     }
 
-    /// Returns an error without the values, and without quoted text other than the names of rights, and those that
-    /// `record` has anyway.
+    /// Removes the request's values and all quoted text from an error. Names of rights, and names that `record` already
+    /// contains, are kept.
     pub fn clean(mut self, error: &str, record: &Record) -> String {
         let is_name = |text: &str| {
             text == record.project
@@ -53,7 +53,7 @@ impl<'a> Scrubber<'a> {
                 || record.keys.iter().any(|key| key == text)
                 || Need::ALL.iter().any(|need| need.as_str() == text)
         };
-        let mut text = without_quotes(&shortened(error, LONGEST_INPUT), is_name);
+        let mut text = without_quotes(&shortened(error, MAX_INPUT_BYTES), is_name);
         // A value may contain another one.
         self.values.sort_by_key(|value| std::cmp::Reverse(value.len()));
         for value in self.values.into_iter().filter(|value| !is_name(value)) {
@@ -61,7 +61,7 @@ impl<'a> Scrubber<'a> {
                 text = text.replace(value, OMITTED);
             }
         }
-        shortened(&text, LONGEST_ERROR)
+        shortened(&text, MAX_ERROR_BYTES)
     }
 }
 

@@ -44,11 +44,11 @@ fn the_oldest_records_are_deleted_at_the_limit() {
     assert_eq!(writer.full_since, None);
     write(&mut writer, 500..2000);
     let used: u64 = list(directory.path()).unwrap().iter().map(|segment| segment.len).sum();
-    assert!((SMALLEST / 8 * 7..=SMALLEST).contains(&used), "{used}");
+    assert!((MIN_LOG_BYTES / 8 * 7..=MIN_LOG_BYTES).contains(&used), "{used}");
     let kept = objects(directory.path());
     assert_eq!(kept, (kept[0]..2000).collect::<Vec<_>>());
     assert!(writer.full_since.is_some());
-    writer.resize(4 * SMALLEST, true).unwrap();
+    writer.resize(4 * MIN_LOG_BYTES, true).unwrap();
     writer.write().unwrap();
     assert_eq!(writer.full_since, None);
 }
@@ -57,13 +57,13 @@ fn the_oldest_records_are_deleted_at_the_limit() {
 fn an_outdated_limit_deletes_nothing() {
     let directory = tempfile::tempdir().unwrap();
     let mut first = Writer::new(directory.path().to_owned());
-    first.resize(2 * SMALLEST, true).unwrap();
+    first.resize(2 * MIN_LOG_BYTES, true).unwrap();
     write(&mut first, 0..1500);
     let mut restarted = Writer::new(directory.path().to_owned());
-    restarted.resize(SMALLEST, false).unwrap();
+    restarted.resize(MIN_LOG_BYTES, false).unwrap();
     write(&mut restarted, 1500..1501);
     assert_eq!(objects(directory.path()).len(), 1501);
-    restarted.resize(SMALLEST, true).unwrap();
+    restarted.resize(MIN_LOG_BYTES, true).unwrap();
     restarted.write().unwrap();
     assert!(objects(directory.path()).len() < 1100);
 }

@@ -11,9 +11,9 @@ use basalt_model::Fingerprint;
 use basalt_service::Error;
 use basalt_service::token::hash_secret;
 
-const LONGEST: Duration = Duration::from_secs(15 * 60);
+const MAX_DELAY: Duration = Duration::from_secs(15 * 60);
 /// Time without a failure after which the count starts again.
-const MEMORY: Duration = Duration::from_secs(3600);
+const RESET_INTERVAL: Duration = Duration::from_secs(3600);
 const MAX_ENTRIES: usize = 10_000;
 
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
@@ -46,7 +46,7 @@ pub(crate) struct Delays(Mutex<BTreeMap<Key, Failures>>);
 #[derive(Debug)]
 pub(crate) struct Trial<'a> {
     delays: &'a Delays,
-    /// The name first. Each key has the time of its previous failure.
+    /// The keys of the attempt, starting with the name, each with the time of its previous failure.
     keys: Vec<(Key, Instant)>,
 }
 
@@ -60,18 +60,18 @@ impl Delays {
     /// # Errors
     /// The name or the address must still wait. This does not count as a failure.
     pub(crate) fn begin(&self, name: &str, address: Option<IpAddr>, now: Instant) -> Result<Trial<'_>, Error> {
-        let keys: Vec<Key> = std::iter::once(Key::Name(hash_secret(name))).chain(address.map(network)).collect();
+        let keys: Vec<Key> = std::iter::once(Key::Name(hash_secret(name))).chain(address.map(address_key)).collect();
         let mut entries = self.entries();
         let remaining = |key: &Key| {
             let failures = entries.get(key)?;
             let delay = Duration::from_secs(1 << failures.count.checked_sub(key.threshold())?.min(16));
-            (failures.last + delay.min(LONGEST)).checked_duration_since(now).filter(|wait| !wait.is_zero())
+            (failures.last + delay.min(MAX_DELAY)).checked_duration_since(now).filter(|wait| !wait.is_zero())
         };
         if let Some(wait) = keys.iter().filter_map(remaining).max() {
             let seconds = wait.as_millis().div_ceil(1000);
             return Err(Error::TooManyRequests(format!("too many failed attempts: try again in {seconds} s")));
         }
-        entries.retain(|_, failures| now < failures.last + MEMORY);
+        entries.retain(|_, failures| now < failures.last + RESET_INTERVAL);
         while entries.len() >= MAX_ENTRIES {
             // A flood of new names must not displace the count of a name that is being guessed.
             let least = entries.iter().min_by_key(|(_, failures)| (failures.count, failures.last));
@@ -88,7 +88,7 @@ impl Delays {
 }
 
 /// One IPv6 host usually has a whole /64.
-fn network(address: IpAddr) -> Key {
+fn address_key(address: IpAddr) -> Key {
     Key::Address(match address {
         IpAddr::V4(_) => address,
         IpAddr::V6(address) => Ipv6Addr::from_bits(address.to_bits() >> 64 << 64).into(),
@@ -96,7 +96,8 @@ fn network(address: IpAddr) -> Key {
 }
 
 impl Trial<'_> {
-    /// Takes the attempt back. Earlier failures still count: the password alone must not buy more attempts at the code.
+    /// Removes this attempt from the failure counts. Earlier failures still count, so that a correct password does not
+    /// grant more attempts at the TOTP code.
     pub(crate) fn undo(&self) {
         let mut entries = self.delays.entries();
         for (key, last) in &self.keys {
@@ -106,7 +107,7 @@ impl Trial<'_> {
         }
     }
 
-    /// Takes the attempt back, and forgets the failures of the name.
+    /// Removes this attempt from the failure counts, and clears the failures of the name.
     pub(crate) fn succeed(self) {
         self.undo();
         if let Some((name, _)) = self.keys.first() {
@@ -133,11 +134,11 @@ mod tests {
         }
         assert_eq!(waits, [0, 0, 0, 0, 0, 1, 2, 4, 8, 16, 32, 64, 128, 256, 512, 900, 900]);
         assert!(delays.begin("bob", None, now).is_ok());
-        now += LONGEST;
+        now += MAX_DELAY;
         delays.begin("alice", None, now).unwrap().undo();
         drop(delays.begin("alice", None, now).unwrap());
         assert!(delays.begin("alice", None, now).is_err(), "an attempt that was taken back forgives nothing");
-        now += LONGEST;
+        now += MAX_DELAY;
         delays.begin("alice", None, now).unwrap().succeed();
         assert!((0..5).all(|_| delays.begin("alice", None, now).is_ok()));
     }

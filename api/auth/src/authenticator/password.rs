@@ -13,17 +13,17 @@ use tokio::sync::Semaphore;
 use crate::random::random;
 
 /// Limits on the length of a new password, in characters.
-const SHORTEST: usize = 12;
-const LONGEST: usize = 1024;
-/// Hashes that are computed at the same time, which bounds the memory and the CPUs that strangers can occupy.
-const AT_ONCE: usize = 2;
-const QUEUE_TIME: Duration = Duration::from_secs(10);
+const MIN_LENGTH: usize = 12;
+const MAX_LENGTH: usize = 1024;
+/// Maximum number of concurrent hash computations. It bounds the memory and CPUs that unauthenticated callers can use.
+const MAX_CONCURRENT_HASHES: usize = 2;
+const QUEUE_TIMEOUT: Duration = Duration::from_secs(10);
 
 pub(crate) fn check_new(field: &str, password: &str) -> Result<(), Error> {
-    if (SHORTEST..=LONGEST).contains(&password.chars().count()) {
+    if (MIN_LENGTH..=MAX_LENGTH).contains(&password.chars().count()) {
         return Ok(());
     }
-    Err(Error::invalid(field, format!("must have {SHORTEST} to {LONGEST} characters")))
+    Err(Error::invalid(field, format!("must have {MIN_LENGTH} to {MAX_LENGTH} characters")))
 }
 
 #[derive(Debug)]
@@ -31,7 +31,7 @@ pub(crate) struct Hasher(Arc<Semaphore>);
 
 impl Default for Hasher {
     fn default() -> Self {
-        Hasher(Arc::new(Semaphore::new(AT_ONCE)))
+        Hasher(Arc::new(Semaphore::new(MAX_CONCURRENT_HASHES)))
     }
 }
 
@@ -43,7 +43,8 @@ impl Hasher {
         Ok(Secret(hash.map_err(|error| Error::Internal(format!("cannot hash the password: {error}")))?.to_string()))
     }
 
-    /// Without a hash, does the same work and returns false.
+    /// Verifies a password. If `hash` is `None`, does the same amount of work and returns false, so that timing does
+    /// not reveal whether the user exists.
     pub(crate) async fn verify(&self, hash: Option<Secret>, password: &str) -> Result<bool, Error> {
         let Some(hash) = hash else { return self.hash(password).await.map(|_| false) };
         let password = password.to_owned();
@@ -52,7 +53,7 @@ impl Hasher {
     }
 
     async fn run<T: Send + 'static>(&self, work: impl FnOnce() -> T + Send + 'static) -> Result<T, Error> {
-        let waited = tokio::time::timeout(QUEUE_TIME, self.0.clone().acquire_owned()).await;
+        let waited = tokio::time::timeout(QUEUE_TIMEOUT, self.0.clone().acquire_owned()).await;
         let busy = || Error::TooManyRequests("too many logins at the same time: try again".into());
         let permit = waited.ok().and_then(Result::ok).ok_or_else(busy)?;
         // The thread holds the permit, because it continues if the client disconnects.

@@ -29,19 +29,21 @@ pub async fn get(call: Call) -> Shown<wire::Current> {
     })
 }
 
-/// Returns the permissions that are in effect. Those of a token are its own and its makers', as far as all have them.
+/// Returns the effective permissions of an identity. For a token, these are the permissions that both it and all of its
+/// creators have.
 fn permissions(call: &Call, id: &IdentityId) -> BTreeSet<Permission> {
     let access = &call.view.access;
     let chain = std::iter::successors(Some(id), |id| access.identities.get(*id).and_then(Identity::maker));
     let granted = chain.flat_map(|id| access.permissions(id, &*call.view));
-    let mut effective: BTreeSet<Permission> = granted.filter(|permission| has(&call.who.rights, permission)).collect();
+    let mut effective: BTreeSet<Permission> =
+        granted.filter(|permission| has_permission(&call.who.rights, permission)).collect();
     if effective.contains(&Permission::ADMIN) {
         effective.retain(|permission| *permission == Permission::ADMIN);
     }
     effective
 }
 
-fn has(rights: &Rights, Permission { project, role }: &Permission) -> bool {
+fn has_permission(rights: &Rights, Permission { project, role }: &Permission) -> bool {
     match (project, role) {
         (Some(project), _) => role.needs().iter().all(|need| rights.may(need, project)),
         (None, Role::ProjectManager) => rights.anywhere(Need::Tenancy),

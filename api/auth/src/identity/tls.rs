@@ -76,7 +76,7 @@ pub async fn create(call: Call, body: TlsPost) -> Result<Created, Error> {
         let _ = call.propose(removal(&id)?).await;
         return Err(error);
     }
-    call.happened("identity-created", url(&id), None);
+    call.publish_event("identity-created", url(&id), None);
     token.map_or_else(|| outcome::created(&url(&id)).map(Created::Trusted), |token| Ok(Created::Pending(token)))
 }
 

@@ -7,17 +7,17 @@ use basalt_port::clock;
 use basalt_service::{Call, Error};
 use basalt_types::login::{Account, PasswordPut, TotpPost, TotpResult};
 
-use super::{credentials, totp, trial, verified};
+use super::{credentials, totp, trial, verify_password};
 use crate::authenticator::delay::Trial;
 use crate::authenticator::{Authenticator, password, propose};
 
-fn own(call: &Call) -> Option<(IdentityId, &Local)> {
+fn own_credentials(call: &Call) -> Option<(IdentityId, &Local)> {
     let id = call.who.id()?;
     credentials(&call.view, &id).map(|local| (id, local))
 }
 
 pub fn show(call: &Call) -> Account {
-    own(call).map_or_else(Account::default, |(id, local)| Account {
+    own_credentials(call).map_or_else(Account::default, |(id, local)| Account {
         local: true,
         totp: local.totp_secret.is_some(),
         totp_required: totp::is_required(&call.view, &id),
@@ -35,9 +35,9 @@ struct Edit<'a> {
 impl<'a> Edit<'a> {
     async fn begin(call: &Call, auth: &'a Authenticator, password: &str) -> Result<Self, Error> {
         let not_local = || Error::Refused("only a local user has a password: log in as one first".into());
-        let (user, known) = own(call).ok_or_else(not_local)?;
+        let (user, known) = own_credentials(call).ok_or_else(not_local)?;
         let trial = trial(call, auth, &user, &user.to_string())?;
-        let before = verified(auth, Some(known), password).await.map_err(|error| match error {
+        let before = verify_password(auth, Some(known), password).await.map_err(|error| match error {
             Error::Forbidden(_) => Error::invalid("password", "is not your current password"),
             other => other,
         })?;
@@ -50,7 +50,7 @@ impl<'a> Edit<'a> {
         let credentials = Box::new(self.credentials);
         let url = format!("/1.0/auth/identities/{user}");
         propose(call, LoginCommand::SetCredentials { user, credentials, keep: call.who.seen.login }).await?;
-        call.happened("identity-updated", url, None);
+        call.publish_event("identity-updated", url, None);
         Ok(())
     }
 }
@@ -63,7 +63,7 @@ pub async fn set_password(call: &Call, auth: &Authenticator, body: &PasswordPut)
     edit.commit(call).await
 }
 
-/// Offers a secret, or enrols the one that the request has a code for.
+/// Returns a new TOTP secret, or, if the request has a secret and a matching code, enrols that secret.
 pub async fn enable_totp(call: &Call, auth: &Authenticator, body: &TotpPost) -> Result<TotpResult, Error> {
     if show(call).totp {
         return Err(Error::Conflict("TOTP is enabled already: disable it first to use another device".into()));
@@ -80,7 +80,7 @@ pub async fn enable_totp(call: &Call, auth: &Authenticator, body: &TotpPost) -> 
 
 /// Removes the second factor. If one is required, the next login enrols it.
 pub async fn disable_totp(call: &Call, auth: &Authenticator, body: &TotpPost) -> Result<(), Error> {
-    if own(call).is_some_and(|(_, local)| local.totp_secret.is_none()) {
+    if own_credentials(call).is_some_and(|(_, local)| local.totp_secret.is_none()) {
         return Err(Error::Conflict("TOTP is not enabled".into()));
     }
     let mut edit = Edit::begin(call, auth, &body.password).await?;

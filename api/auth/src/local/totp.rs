@@ -35,18 +35,18 @@ pub(crate) fn enrol(local: &mut Local, secret: &str, code: &str, now: Timestamp)
     let key = BASE32_NOPAD.decode(secret.as_bytes()).ok().filter(|key| key.len() == KEY_BYTES);
     let key = key.ok_or_else(|| Error::invalid("totp_secret", "is not a secret that the server has offered"))?;
     let wrong = || Error::invalid("code", "does not match the secret: check the clock of your device");
-    local.last_step = step_of(&key, &plain(code), 0, now).ok_or_else(wrong)?;
+    local.last_step = matching_step(&key, &normalize_code(code), 0, now).ok_or_else(wrong)?;
     local.totp_secret = Some(Secret(secret.to_owned()));
     let codes = (0..RECOVERY_CODES).map(|_| recovery_code()).collect::<Result<Vec<_>, _>>()?;
-    local.recovery_codes = codes.iter().map(|code| hash_secret(&plain(code))).collect();
+    local.recovery_codes = codes.iter().map(|code| hash_secret(&normalize_code(code))).collect();
     Ok(codes)
 }
 
 /// Accepts a code or a recovery code, and marks it as used.
 pub(crate) fn spend(local: &mut Local, code: &str, now: Timestamp) -> Result<(), Error> {
-    let code = plain(code);
+    let code = normalize_code(code);
     let key = local.totp_secret.as_ref().and_then(|secret| BASE32_NOPAD.decode(secret.0.as_bytes()).ok());
-    match key.and_then(|key| step_of(&key, &code, local.last_step, now)) {
+    match key.and_then(|key| matching_step(&key, &code, local.last_step, now)) {
         Some(step) => local.last_step = step,
         None if local.recovery_codes.remove(&hash_secret(&code)) => {}
         None => return Err(Error::Forbidden("the code is wrong or was used already: wait for the next one".into())),
@@ -55,9 +55,12 @@ pub(crate) fn spend(local: &mut Local, code: &str, now: Timestamp) -> Result<(),
 }
 
 /// Returns the step after `last` that has this code, allowing for one step of difference between the clocks.
-fn step_of(key: &[u8], code: &str, last: u64, now: Timestamp) -> Option<u64> {
+fn matching_step(key: &[u8], code: &str, last: u64, now: Timestamp) -> Option<u64> {
     let present = now.secs() / STEP_SECONDS;
-    let number: u32 = code.parse().ok().filter(|_| code.len() == 6)?;
+    if code.len() != 6 {
+        return None;
+    }
+    let number: u32 = code.parse().ok()?;
     (present.saturating_sub(1)..=present + 1).find(|step| *step > last && code_at(key, *step) == number)
 }
 
@@ -74,8 +77,8 @@ fn recovery_code() -> Result<String, Error> {
     Ok([&text[..4], &text[4..8], &text[8..12], &text[12..]].join("-"))
 }
 
-/// Removes what users type between the characters of a code.
-fn plain(code: &str) -> String {
+/// Normalizes a code: removes whitespace and hyphens, and converts it to lower case.
+fn normalize_code(code: &str) -> String {
     code.chars().filter(|c| !c.is_whitespace() && *c != '-').collect::<String>().to_ascii_lowercase()
 }
 

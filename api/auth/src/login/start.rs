@@ -1,4 +1,5 @@
-//! Starts a login: by a link, or by a password and a second factor. One command stores the login and spends what allowed it.
+//! Starts a login with a link, or with a password and a second factor. A single command stores the login and consumes
+//! the link or code.
 
 use basalt_model::access::identity::Local;
 use basalt_model::access::login::{Exchange, Login, LoginCommand, LoginId, Source};
@@ -17,11 +18,11 @@ use crate::name::check_name;
 use crate::{link, token};
 
 /// Shortest login, in seconds: a mistyped `auth.login_expiry` must leave time to correct it.
-const SHORTEST: u64 = 60;
+const MIN_LIFETIME: u64 = 60;
 /// Longest login in a member's memory, in seconds. The other members cannot end it.
-const IN_MEMORY: u64 = 3600;
+const MAX_LIFETIME_IN_MEMORY: u64 = 3600;
 
-/// Who tries to log in, as far as the request has shown it.
+/// The identity and method of a login attempt, as far as they are known from the request.
 #[derive(Debug, Default)]
 pub struct Attempt {
     pub identity: Option<IdentityId>,
@@ -36,7 +37,7 @@ pub struct Cookie {
     pub max_age: u64,
 }
 
-/// What a request has proved.
+/// The identity that a request logs in as, and how it authenticates.
 struct Grant {
     identity: IdentityId,
     source: Source,
@@ -64,7 +65,7 @@ pub async fn start(
         let (store, link) = link::find(call, auth, &hash, clock::now()).await?;
         Grant { identity: link.identity, source: link.source, store, link: Some(hash), until: link.login_until }
     };
-    // Anybody can send any name, and it is logged.
+    // The name is untrusted input and is logged, so only valid names are recorded.
     let plausible = grant.link.is_some() || check_name(&body.name).is_ok();
     *attempt = Attempt { identity: plausible.then(|| grant.identity.clone()), method: grant.source.as_str() };
     if grant.source == Source::Password {
@@ -95,7 +96,7 @@ async fn with_password(
         let password_hash = Some(auth.hasher.hash(&body.password).await?);
         (before.clone(), Local { password_hash, ..before })
     } else {
-        let before = local::verified(auth, known, &body.password).await?;
+        let before = local::verify_password(auth, known, &body.password).await?;
         (before.clone(), before)
     };
     let mut recovery_codes = Vec::new();
@@ -128,8 +129,8 @@ async fn commit(
     let cookie = random_secret();
     let proof = random_secret();
     let now = clock::now();
-    let life = keys::cluster::AUTH_LOGIN_EXPIRY.of(&call.latest().config).max(SHORTEST);
-    let expiry = now.plus_secs(if grant.store == Store::Memory { life.min(IN_MEMORY) } else { life });
+    let life = keys::cluster::AUTH_LOGIN_EXPIRY.of(&call.latest().config).max(MIN_LIFETIME);
+    let expiry = now.plus_secs(if grant.store == Store::Memory { life.min(MAX_LIFETIME_IN_MEMORY) } else { life });
     let login = Login {
         identity: grant.identity,
         cookie_hash: hash_secret(&cookie),

@@ -14,7 +14,7 @@ use ring::hmac;
 use crate::authenticator::Authenticator;
 
 /// Lifetime in seconds.
-const LIFE: u64 = 60;
+const TICKET_LIFETIME: u64 = 60;
 const PARAMETER: &str = "ticket=";
 
 fn key(login: &Login) -> hmac::Key {
@@ -31,7 +31,7 @@ pub fn create(call: &Call, auth: &Authenticator, current: Option<LoginId>, url: 
         return Err(Error::invalid("url", "must be an escaped path below /1.0, with its query"));
     }
     let separator = if url.contains('?') { '&' } else { '?' };
-    let ticket = sign(&login, url, clock::now().secs() + LIFE);
+    let ticket = sign(&login, url, clock::now().secs() + TICKET_LIFETIME);
     Ok(Ticket { url: format!("{url}{separator}{PARAMETER}{}.{ticket}", id.0) })
 }
 

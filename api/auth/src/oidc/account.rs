@@ -8,9 +8,9 @@ use serde_json::{Map, Value};
 use super::settings::Settings;
 
 /// Length limit of a subject, a name and a group, in bytes.
-const LONGEST: usize = 255;
+const MAX_TEXT_BYTES: usize = 255;
 /// Number of groups that a user may have. They are part of the replicated state.
-const MOST_GROUPS: usize = 1000;
+const MAX_GROUPS: usize = 1000;
 
 /// Claims of a token, or of the `userinfo` endpoint.
 #[derive(Debug, Default, Deserialize)]
@@ -64,11 +64,11 @@ pub(super) struct Account {
 
 impl Account {
     pub(super) fn of(claims: &Claims, settings: &Settings) -> Result<Self, String> {
-        let fits = |text: &&str| text.len() <= LONGEST && !text.contains(char::is_control);
+        let fits = |text: &&str| text.len() <= MAX_TEXT_BYTES && !text.contains(char::is_control);
         let groups = settings.groups_claim.iter().flat_map(|name| claims.texts(name));
         let groups: BTreeSet<String> = groups.filter(fits).map(str::to_owned).collect();
-        if groups.len() > MOST_GROUPS {
-            return Err(format!("it has more than {MOST_GROUPS} groups: filter them at the provider"));
+        if groups.len() > MAX_GROUPS {
+            return Err(format!("it has more than {MAX_GROUPS} groups: filter them at the provider"));
         }
         Ok(Account {
             subject: claims.text("sub").filter(fits).ok_or("it has no valid subject")?.to_owned(),

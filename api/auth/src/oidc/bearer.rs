@@ -16,11 +16,11 @@ use super::provider::{Provider, refused};
 use super::settings::Settings;
 
 /// Time after which an accepted token is checked again.
-const TRUSTED: Duration = Duration::from_secs(300);
+const RECHECK_INTERVAL: Duration = Duration::from_secs(300);
 /// Number of accepted tokens that are remembered.
-const MOST: usize = 4096;
+const MAX_CACHED_TOKENS: usize = 4096;
 /// Length limit of a token, in bytes.
-const LONGEST: usize = 32 << 10;
+const MAX_TOKEN_BYTES: usize = 32 << 10;
 
 /// The access tokens that this member has accepted.
 #[derive(Default)]
@@ -44,7 +44,7 @@ impl Tokens {
     pub(super) fn remember(&self, token: &str, subject: String, until: Instant) {
         let mut accepted = self.accepted();
         accepted.insert(sha256(token.as_bytes()), (subject, until));
-        if accepted.len() > MOST
+        if accepted.len() > MAX_CACHED_TOKENS
             && let Some(oldest) = accepted.iter().min_by_key(|(_, (_, until))| *until).map(|(hash, _)| hash.clone())
         {
             accepted.remove(&oldest);
@@ -57,13 +57,15 @@ impl Tokens {
         if token.is_empty() {
             return Err(Error::Unauthenticated("log in at the OpenID Connect provider".into()));
         }
-        if token.len() > LONGEST || !token.bytes().all(|byte| byte.is_ascii_graphic()) {
+        if token.len() > MAX_TOKEN_BYTES || !token.bytes().all(|byte| byte.is_ascii_graphic()) {
             return Err(refused("it is malformed, or longer than 32 KiB"));
         }
-        let Some(jwt) = Jwt::parse(token) else { return Ok((self.opaque(provider, token).await?, now + TRUSTED)) };
+        let Some(jwt) = Jwt::parse(token) else {
+            return Ok((self.opaque(provider, token).await?, now + RECHECK_INTERVAL));
+        };
         let left = provider.verify(&jwt).await?;
         check_audience(&jwt.claims, &provider.settings).map_err(refused)?;
-        Ok((provider.account(jwt.claims, token).await?, now + left.min(TRUSTED)))
+        Ok((provider.account(jwt.claims, token).await?, now + left.min(RECHECK_INTERVAL)))
     }
 
     async fn opaque(&self, provider: &Provider, token: &str) -> Result<Account, Error> {
@@ -72,7 +74,8 @@ impl Tokens {
             return Err(refused("it is not a JWT: have the provider issue JWTs, or set oidc.opaque_tokens"));
         }
         let ask = async { provider.userinfo(token).await?.ok_or_else(|| refused("the provider does not accept it")) };
-        // Once, a token that was valid is exempt from the budget: bad tokens must not lock out those who are logged in.
+        // A previously valid token is exempt from the budget once, so that invalid tokens cannot lock out users who are
+        // logged in.
         let was_valid = self.accepted().remove(&hash).is_some();
         let claims = if was_valid { ask.await } else { self.opaque.spend(ask).await }?;
         Account::of(&claims, &provider.settings).map_err(refused)

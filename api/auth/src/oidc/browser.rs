@@ -26,10 +26,7 @@ pub const CALLBACK: &str = "/oidc/callback";
 /// Seconds that a user has to log in at the provider.
 pub const LOGIN_SECONDS: u64 = 600;
 
-/// Returns the public URL of the console.
-///
-/// # Errors
-/// It is not set.
+/// Returns the public URL of the console, or an error if `core.web_url` is not set.
 pub fn web_url(state: &ClusterState) -> Result<String, Error> {
     let unset = || Error::Refused("logins through the provider need the URL of the console: set core.web_url".into());
     CORE_WEB_URL.of(&state.config).ok_or_else(unset)

@@ -9,7 +9,7 @@ use serde_json::Value;
 use super::account::Claims;
 
 /// Seconds by which the provider's clock may differ.
-const SLACK: f64 = 60.0;
+const MAX_CLOCK_SKEW: f64 = 60.0;
 
 /// A public key of the provider. Fields that its type does not have are empty.
 #[derive(Debug, Default, Deserialize)]
@@ -55,13 +55,13 @@ fn algorithm(name: &str) -> Option<Algorithm> {
     })
 }
 
-fn bytes(text: &str) -> Option<Vec<u8>> {
+fn decode_base64(text: &str) -> Option<Vec<u8>> {
     URL_SAFE_NO_PAD.decode(text.trim_end_matches('=')).ok()
 }
 
 /// Decodes an integer. Some providers send a leading zero, which `ring` refuses.
-fn integer(text: &str) -> Option<Vec<u8>> {
-    Some(bytes(text)?.into_iter().skip_while(|byte| *byte == 0).collect())
+fn decode_integer(text: &str) -> Option<Vec<u8>> {
+    Some(decode_base64(text)?.into_iter().skip_while(|byte| *byte == 0).collect())
 }
 
 /// A token that has not been checked.
@@ -77,11 +77,12 @@ impl<'a> Jwt<'a> {
     pub(super) fn parse(token: &'a str) -> Option<Self> {
         let (signed, signature) = token.rsplit_once('.')?;
         let (header, claims) = signed.split_once('.')?;
-        let header = serde_json::from_slice(&bytes(header)?).ok()?;
-        Some(Jwt { header, claims: serde_json::from_slice(&bytes(claims)?).ok()?, signed, signature })
+        let header = serde_json::from_slice(&decode_base64(header)?).ok()?;
+        Some(Jwt { header, claims: serde_json::from_slice(&decode_base64(claims)?).ok()?, signed, signature })
     }
 
-    /// Checks what needs no key, except the audience. Returns the seconds for which the token is still valid.
+    /// Checks the algorithm, issuer and validity period, but not the signature or audience. Returns the remaining
+    /// validity in seconds.
     pub(super) fn check(&self, issuer: &str, now: f64) -> Result<f64, String> {
         if algorithm(&self.header.alg).is_none() || self.header.crit.is_some() {
             return Err("its signature is not one of RS256 to RS512, PS256 to PS512, ES256, ES384 and EdDSA".into());
@@ -90,10 +91,12 @@ impl<'a> Jwt<'a> {
             return Err(format!("its issuer is not {issuer}"));
         }
         let time = |name| self.claims.get(name).and_then(Value::as_f64);
-        match time("exp").map(|expiry| expiry + SLACK - now) {
+        match time("exp").map(|expiry| expiry + MAX_CLOCK_SKEW - now) {
             None => Err("it has no expiry".into()),
             Some(left) if left <= 0.0 => Err("it has expired".into()),
-            Some(_) if time("nbf").is_some_and(|start| start - SLACK > now) => Err("it is not valid yet".into()),
+            Some(_) if time("nbf").is_some_and(|start| start - MAX_CLOCK_SKEW > now) => {
+                Err("it is not valid yet".into())
+            }
             Some(left) => Ok(left),
         }
     }
@@ -117,14 +120,14 @@ impl<'a> Jwt<'a> {
 
     fn verify(&self, key: &Key) -> Option<()> {
         let message = self.signed.as_bytes();
-        let signature = bytes(self.signature)?;
+        let signature = decode_base64(self.signature)?;
         match algorithm(&self.header.alg)? {
             Algorithm::Rsa(parameters) => {
-                let key = RsaPublicKeyComponents { n: integer(&key.n)?, e: integer(&key.e)? };
+                let key = RsaPublicKeyComponents { n: decode_integer(&key.n)?, e: decode_integer(&key.e)? };
                 key.verify(parameters, message, &signature).ok()
             }
             Algorithm::Curve(curve, prefix, algorithm) if key.crv == curve => {
-                let point = [prefix, &bytes(&key.x)?, &bytes(&key.y)?].concat();
+                let point = [prefix, &decode_base64(&key.x)?, &decode_base64(&key.y)?].concat();
                 UnparsedPublicKey::new(algorithm, point).verify(message, &signature).ok()
             }
             Algorithm::Curve(..) => None,

@@ -19,11 +19,11 @@ use super::jwt::{Jwt, Key};
 use super::settings::Settings;
 
 /// Age at which the keys are fetched again.
-const FRESH: Duration = Duration::from_secs(3600);
+const KEY_REFRESH_INTERVAL: Duration = Duration::from_secs(3600);
 /// Time between two fetches for unknown keys, and between attempts to replace old keys.
-const PAUSE: Duration = Duration::from_secs(60);
-/// Time between attempts for requests that fail without an answer.
-const RETRY: Duration = Duration::from_secs(5);
+const MIN_FETCH_INTERVAL: Duration = Duration::from_secs(60);
+/// Minimum time after a failed fetch before the next one, for requests that cannot use the cached keys.
+const RETRY_INTERVAL: Duration = Duration::from_secs(5);
 
 /// The discovery document.
 #[derive(Deserialize)]
@@ -41,7 +41,7 @@ struct KeySet {
     keys: Vec<Key>,
 }
 
-/// What the provider publishes.
+/// The provider's endpoints and signing keys.
 pub(super) struct Published {
     pub(super) endpoints: Endpoints,
     keys: Vec<Key>,
@@ -109,9 +109,10 @@ impl Provider {
         Ok(Duration::try_from_secs_f64(left).unwrap_or(Duration::MAX))
     }
 
-    /// Returns the user of verified `claims`, and asks for missing ones with the access token.
+    /// Returns the user of verified `claims`. Missing claims are requested from the `userinfo` endpoint with the access
+    /// token.
     pub(super) async fn account(&self, mut claims: Claims, token: &str) -> Result<Account, Error> {
-        // Providers may refuse a valid token there, if it is for another audience than themselves.
+        // The `userinfo` endpoint may refuse a valid token that was issued for another audience.
         if !claims.are_complete(&self.settings)
             && let Some(userinfo) = self.userinfo(token).await?
         {
@@ -137,21 +138,21 @@ impl Provider {
         let usable = |published: &Arc<Published>| token.is_none_or(|token| token.has_key_in(&published.keys));
         if let Some(old) = cached().filter(usable) {
             // One request waits for new keys. The others use the old ones, as all do during an outage.
-            if old.fetched.elapsed() >= FRESH
+            if old.fetched.elapsed() >= KEY_REFRESH_INTERVAL
                 && let Ok(mut attempts) = self.attempts.try_lock()
-                && attempts.failure_within(PAUSE).is_none()
+                && attempts.failure_within(MIN_FETCH_INTERVAL).is_none()
             {
                 return Ok(self.refresh(&mut attempts).await.unwrap_or(old));
             }
             return Ok(old);
         }
         let mut attempts = self.attempts.lock().await;
-        let paused = attempts.for_key.is_some_and(|at| at.elapsed() < PAUSE);
+        let paused = attempts.for_key.is_some_and(|at| at.elapsed() < MIN_FETCH_INTERVAL);
         let old = cached();
         if let Some(old) = old.clone().filter(|old| paused || usable(old)) {
             return Ok(old);
         }
-        if let Some(error) = attempts.failure_within(RETRY) {
+        if let Some(error) = attempts.failure_within(RETRY_INTERVAL) {
             return Err(error);
         }
         let new = self.refresh(&mut attempts).await?;
@@ -160,7 +161,7 @@ impl Provider {
     }
 
     async fn refresh(&self, attempts: &mut Attempts) -> Result<Arc<Published>, Error> {
-        // Also counts if the caller disconnects.
+        // Recorded in advance, so that the attempt counts as failed if the caller disconnects.
         attempts.failed = Some((Instant::now(), unavailable("the request for its keys was interrupted; try again")));
         let fetched = self.fetch().await.map(Arc::new);
         attempts.failed = fetched.as_ref().err().map(|error| (Instant::now(), error.clone()));

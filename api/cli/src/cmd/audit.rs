@@ -56,14 +56,14 @@ pub(crate) async fn audit(context: &Context, args: Audit) -> Result<()> {
     let client = context.client()?;
     let path = path(&args, &client, context.named_project());
     let client = client.in_project(None);
-    let mut printer = Printer { output: args.output, printed: 0, held: Vec::new() };
-    let mut left = if args.all { usize::MAX } else { args.limit };
+    let mut printer = Printer { output: args.output, printed: 0, buffered: Vec::new() };
+    let mut remaining = if args.all { usize::MAX } else { args.limit };
     let mut cursor = None;
     let mut missing = BTreeSet::new();
-    while left > 0 {
-        let limit = left.min(MAX_LIMIT).to_string();
+    while remaining > 0 {
+        let limit = remaining.min(MAX_LIMIT).to_string();
         let page: Page = client.get(path.clone().with("limit", &limit).with_some("cursor", cursor.as_deref())).await?;
-        left = left.saturating_sub(page.records.len());
+        remaining = remaining.saturating_sub(page.records.len());
         missing.extend(page.missing.iter().map(warning));
         printer.add(page.records)?;
         if page.cursor.is_empty() {
@@ -80,7 +80,7 @@ pub(crate) async fn audit(context: &Context, args: Audit) -> Result<()> {
 fn path(args: &Audit, client: &Client, project: Option<&str>) -> Path {
     let instance = args.instance.as_ref().map(|name| Path::of("instances").segment(name).to_string());
     let now = OffsetDateTime::now_utc();
-    let [since, until] = [&args.since, &args.until].map(|text| text.as_deref().map(|text| absolute(text, now)));
+    let [since, until] = [&args.since, &args.until].map(|text| text.as_deref().map(|text| absolute_time(text, now)));
     Path::of("audit")
         .with_some("since", since.as_deref())
         .with_some("until", until.as_deref())
@@ -91,7 +91,7 @@ fn path(args: &Audit, client: &Client, project: Option<&str>) -> Path {
 }
 
 /// Converts an age into a time. The server checks any other text.
-fn absolute(text: &str, now: OffsetDateTime) -> String {
+fn absolute_time(text: &str, now: OffsetDateTime) -> String {
     let before = |(unit, seconds): (char, i64)| {
         let count: u32 = text.strip_suffix(unit)?.parse().ok()?;
         now.checked_sub(Duration::seconds(i64::from(count) * seconds))?.format(&Rfc3339).ok()
@@ -110,8 +110,8 @@ fn warning(missing: &Missing) -> String {
 struct Printer {
     output: Output,
     printed: usize,
-    /// Records of the formats that need all of them first.
-    held: Vec<Record>,
+    /// Records buffered for the formats that cannot be printed page by page.
+    buffered: Vec<Record>,
 }
 
 impl Printer {
@@ -125,7 +125,7 @@ impl Printer {
                 format!("{}{}", if self.printed == 0 { "[" } else { ",\n" }, objects.join(",\n"))
             }
             Format::Table | Format::Yaml | Format::Compact | Format::BareTable | Format::BareCompact => {
-                self.held.extend(records);
+                self.buffered.extend(records);
                 return Ok(());
             }
         };
@@ -136,15 +136,15 @@ impl Printer {
     fn finish(self) -> Result<()> {
         match (self.output.format, self.printed) {
             (Format::HeadedCsv, 0) => output::print(&fields(&[])?.headed_csv()),
-            (_, 0) => self.output.list(&self.held, || summary(&self.held)),
+            (_, 0) => self.output.list(&self.buffered, || summary(&self.buffered)),
             (Format::Json, _) => output::print("]\n"),
             _ => Ok(()),
         }
     }
 }
 
-/// A line break in a name could otherwise pass for another record.
-fn one_line(text: &str) -> String {
+/// Escapes line breaks and tabs, so that text in a name cannot look like another record.
+fn escape_line_breaks(text: &str) -> String {
     text.replace('\n', "\\x0a").replace('\t', "\\x09")
 }
 
@@ -154,8 +154,8 @@ fn fields(records: &[Record]) -> Result<Table> {
         let object = serde_json::to_value(record)?;
         let cell = |name: &str| match &object[name] {
             Value::Null => String::new(),
-            Value::String(text) => one_line(text),
-            Value::Array(_) => one_line(&record.keys.join(" ")),
+            Value::String(text) => escape_line_breaks(text),
+            Value::Array(_) => escape_line_breaks(&record.keys.join(" ")),
             other => other.to_string(),
         };
         table.row(FIELDS.split(' ').map(cell));
@@ -170,12 +170,12 @@ fn summary(records: &[Record]) -> Table {
         let object = record.object.trim_prefix("/1.0/");
         let cells =
             [time.as_str(), &caller(record), &record.address, &record.project, object, action(record), &result(record)];
-        table.row(cells.map(one_line));
+        table.row(cells.map(escape_line_breaks));
     }
     table
 }
 
-/// A token may have the name of a user.
+/// Returns the caller's name with its credential, because an API token may have the same name as a user.
 fn caller(record: &Record) -> String {
     let name = if record.name.is_empty() { &record.identity } else { &record.name };
     if record.credential.is_empty() { name.clone() } else { format!("{name} ({})", record.credential) }
@@ -205,7 +205,7 @@ mod tests {
     #[test]
     fn ages_become_times() {
         let now = OffsetDateTime::parse("2030-01-31T12:00:00Z", &Rfc3339).unwrap();
-        let times = ["90m", "7d", "2030-01-01", "4294967295d"].map(|text| absolute(text, now));
+        let times = ["90m", "7d", "2030-01-01", "4294967295d"].map(|text| absolute_time(text, now));
         assert_eq!(times, ["2030-01-31T10:30:00Z", "2030-01-24T12:00:00Z", "2030-01-01", "4294967295d"]);
     }
 

@@ -1,4 +1,4 @@
-//! `basalt backup`: scheduled backups in other places. Files of single backups are made by `basalt export`.
+//! `basalt backup`: scheduled backups to external targets. `basalt export` writes a single backup to a file.
 
 mod file;
 mod names;
@@ -22,8 +22,8 @@ use crate::context::Context;
 use crate::output::{self, Output};
 use crate::table::Table;
 
-/// Bytes of a key.
-const KEY: usize = 32;
+/// Size of an encryption key in bytes.
+const KEY_SIZE: usize = 32;
 
 #[derive(Debug, Subcommand)]
 #[allow(rustdoc::broken_intra_doc_links, reason = "the comments are help texts, where brackets mark optional parts")]
@@ -133,10 +133,10 @@ pub(crate) async fn run(context: &Context, command: Command) -> Result<()> {
         Command::Run { backup_target, names, target } => {
             let client = context.client()?.at(target.as_deref());
             for name in names {
-                let begun = client.back_up(&backup_target, &source(&name)).await?;
-                context.follow(&client, &begun, "Backing up").await?;
+                let operation = client.back_up(&backup_target, &source(&name)).await?;
+                context.follow(&client, &operation, "Backing up").await?;
                 context.say(format!("Backed up {name}"))?;
-                // They do not name their instance.
+                // Print the warnings after each backup, because they do not name their instance.
                 context.print_warnings();
             }
             Ok(())
@@ -160,11 +160,14 @@ pub(crate) async fn run(context: &Context, command: Command) -> Result<()> {
                 name: new_name.unwrap_or_default(),
                 pool: storage.unwrap_or_default(),
             };
-            let (id, old_name) = part(found, volume.as_deref())?;
-            let begun = client.restore_stored(&backup_target, id, &wanted).await?;
-            context.follow(&client, &begun, "Restoring").await.map_err(|error| interrupted(error, &begun.location))?;
-            let made = super::import::created_name(&begun).unwrap_or_else(|| old_name.to_owned());
-            context.say(format!("Created {made} from {}", names.label(found)))
+            let (id, old_name) = select_backup(found, volume.as_deref())?;
+            let operation = client.restore_stored(&backup_target, id, &wanted).await?;
+            context
+                .follow(&client, &operation, "Restoring")
+                .await
+                .map_err(|error| explain_lost_contact(error, &operation.location))?;
+            let created = super::import::created_name(&operation).unwrap_or_else(|| old_name.to_owned());
+            context.say(format!("Created {created} from {}", names.label(found)))
         }
         Command::Verify { backup_target, name, storage, target } => {
             let client = context.client()?.at(target.as_deref());
@@ -173,15 +176,19 @@ pub(crate) async fn run(context: &Context, command: Command) -> Result<()> {
                 let all = client.stored_backups(&backup_target).await?;
                 wanted.backup = Names::of(&all).newest(&name, client.project())?.id.clone();
             }
-            let begun = client.verify_stored(&backup_target, &wanted).await?;
-            let ended = context.follow(&client, &begun, "Verifying").await?;
+            let operation = client.verify_stored(&backup_target, &wanted).await?;
+            let ended = context.follow(&client, &operation, "Verifying").await?;
             let id = ended.metadata.as_ref().and_then(|metadata| metadata.get("backup")?.as_str());
             let all = client.stored_backups(&backup_target).await.unwrap_or_default();
-            let Some(tried) = all.iter().find(|backup| Some(backup.id.as_str()) == id) else {
+            let Some(verified_backup) = all.iter().find(|backup| Some(backup.id.as_str()) == id) else {
                 return context.say("The backup can be restored");
             };
-            let with = if tried.volumes.is_empty() { "" } else { ", with " };
-            context.say(format!("Backup {} can be restored{with}{}", Names::of(&all).label(tried), volumes(tried)))
+            let with = if verified_backup.volumes.is_empty() { "" } else { ", with " };
+            context.say(format!(
+                "Backup {} can be restored{with}{}",
+                Names::of(&all).label(verified_backup),
+                volumes(verified_backup)
+            ))
         }
         Command::Delete { backup_target, backups } => {
             let client = context.client()?;
@@ -198,7 +205,7 @@ pub(crate) async fn run(context: &Context, command: Command) -> Result<()> {
 }
 
 /// Explains the error of a restore whose `member` has stopped answering.
-fn interrupted(error: anyhow::Error, member: &str) -> anyhow::Error {
+fn explain_lost_contact(error: anyhow::Error, member: &str) -> anyhow::Error {
     let is_lost = matches!(
         error.downcast_ref::<Error>(),
         Some(Error::Forgotten | Error::Connect { .. } | Error::Transport { .. } | Error::Api { code: 503, .. })
@@ -213,7 +220,7 @@ fn interrupted(error: anyhow::Error, member: &str) -> anyhow::Error {
 }
 
 /// Returns the id and the name of a backup, or of one of the volumes in it.
-fn part<'a>(backup: &'a StoredBackup, volume: Option<&str>) -> Result<(&'a String, &'a String)> {
+fn select_backup<'a>(backup: &'a StoredBackup, volume: Option<&str>) -> Result<(&'a String, &'a String)> {
     let Some(wanted) = volume else { return Ok((&backup.id, &backup.name)) };
     let found = backup.volumes.iter().find(|volume| format!("{}/{}", volume.pool, volume.name) == wanted);
     let found = found.with_context(|| format!("the backup has no volume {wanted}: see `basalt backup list`"))?;
@@ -225,7 +232,7 @@ fn volumes(backup: &StoredBackup) -> String {
     names.join(" ")
 }
 
-/// How long ago a time of the API was.
+/// Formats the time elapsed since an RFC 3339 timestamp.
 fn age(at: &str, now: OffsetDateTime) -> String {
     match OffsetDateTime::parse(at, &Rfc3339).map(|at| (now - at).whole_minutes().max(0)) {
         Ok(minutes @ ..120) => format!("{minutes}m ago"),
@@ -235,9 +242,9 @@ fn age(at: &str, now: OffsetDateTime) -> String {
     }
 }
 
-/// Never replaces a file: that might be the only copy of another key.
+/// Writes a new random key. Never replaces a file, which might be the only copy of another key.
 fn create_key(file: &Path) -> Result<()> {
-    let mut key = [0u8; KEY];
+    let mut key = [0u8; KEY_SIZE];
     File::open("/dev/urandom")?.read_exact(&mut key)?;
     let digits: String = key.iter().map(|byte| format!("{byte:02x}")).collect();
     if let Some(directory) = file.parent() {
@@ -248,7 +255,7 @@ fn create_key(file: &Path) -> Result<()> {
     Ok(file.sync_all()?)
 }
 
-/// Instance names have no slash.
+/// Parses `INSTANCE` or `POOL/VOLUME`. Instance names cannot contain a slash.
 fn source(name: &str) -> RunPost {
     match name.split_once('/') {
         Some((pool, volume)) => RunPost { name: volume.to_owned(), pool: pool.to_owned() },
@@ -260,7 +267,7 @@ async fn list(client: &Client, target: &str, name: Option<String>, output: Outpu
     let stored = client.stored_backups(target).await?;
     let names = Names::of(&stored);
     let mut all = stored.clone();
-    all.retain(|backup| name.as_ref().is_none_or(|name| names::is_of(backup, name)));
+    all.retain(|backup| name.as_ref().is_none_or(|name| names::is_backup_of(backup, name)));
     output.list(&all, || {
         // Scripts read CSV by position, so it keeps its six columns and their values.
         let is_csv = matches!(output.format, output::Format::Csv | output::Format::HeadedCsv);
@@ -302,12 +309,12 @@ mod tests {
 
     #[test]
     fn an_interrupted_restore_names_its_member_and_the_next_step() {
-        let text = interrupted(Error::Forgotten.into(), "node2").to_string();
+        let text = explain_lost_contact(Error::Forgotten.into(), "node2").to_string();
         for part in ["member node2", "nothing was created", "try again"] {
             assert!(text.contains(part), "{text}");
         }
         let refused = Error::Api { code: 409, text: "it exists".into() };
-        assert_eq!(interrupted(refused.into(), "node2").to_string(), "it exists");
+        assert_eq!(explain_lost_contact(refused.into(), "node2").to_string(), "it exists");
     }
 
     #[test]
@@ -316,7 +323,7 @@ mod tests {
         let file = dir.path().join("keys/nas.key");
         create_key(&file).unwrap();
         let first = std::fs::read_to_string(&file).unwrap();
-        assert_eq!(first.trim().len(), 2 * KEY);
+        assert_eq!(first.trim().len(), 2 * KEY_SIZE);
         assert!(create_key(&file).is_err());
         assert_eq!(std::fs::read_to_string(&file).unwrap(), first);
     }

@@ -181,9 +181,11 @@ pub(crate) async fn run(context: &Context, command: Command) -> Result<()> {
         Command::UpgradeCheck { output } => return Box::pin(upgrade_check::run(context, output)).await,
         Command::List { output } => return list(context, output).await,
         Command::Rebalance { plan, saved, output } => return rebalance(context, plan, &saved, output).await,
-        Command::ListTokens { output } => return token::list(&context.client()?, token::For::Member, output).await,
+        Command::ListTokens { output } => {
+            return token::list(&context.client()?, token::TokenKind::Member, output).await;
+        }
         Command::RevokeToken { name } => {
-            token::revoke(&context.client()?, token::For::Member, &name).await?;
+            token::revoke(&context.client()?, token::TokenKind::Member, &name).await?;
             return context.say(format!("Revoked the token for {name}"));
         }
         Command::RotateCa => return rotate_ca(context).await,
@@ -208,10 +210,10 @@ pub(crate) async fn run(context: &Context, command: Command) -> Result<()> {
         | Command::Set { .. }
         | Command::Unset { .. } => {}
     }
-    member(context, command).await
+    run_member_command(context, command).await
 }
 
-async fn member(context: &Context, command: Command) -> Result<()> {
+async fn run_member_command(context: &Context, command: Command) -> Result<()> {
     let client = context.client()?;
     match command {
         Command::Token { name } => {
@@ -233,24 +235,25 @@ async fn member(context: &Context, command: Command) -> Result<()> {
                 return plan::list(client.plan_evacuation(&name, &mode).await?, output);
             }
             let operation = client.member_action(&name, "evacuate", &mode, saved.read().await?).await?;
-            evacuation::follow(context, &operation, [format!("Evacuating {name}"), format!("Evacuated {name}")], output)
+            evacuation::follow(context, &operation, &format!("Evacuating {name}"), &format!("Evacuated {name}"), output)
                 .await
         }
         Command::Restore { name, plan: true, output, .. } => plan::list(client.plan_restore(&name).await?, output),
         Command::Restore { name, saved, output, .. } => {
             let operation = client.member_action(&name, "restore", "", saved.read().await?).await?;
-            evacuation::follow(context, &operation, [format!("Restoring {name}"), format!("Restored {name}")], output)
+            evacuation::follow(context, &operation, &format!("Restoring {name}"), &format!("Restored {name}"), output)
                 .await
         }
         Command::Rename { name, new_name } => Ok(client.rename_member(&name, &new_name).await?),
         Command::Edit { name } => {
-            let now = client.member(&name).await?;
-            let wanted = crate::edit::edit(&put(now.value.clone()), &now.value, context.editor.as_deref())?;
-            Ok(client.replace_member(&name, &wanted, now.etag.as_deref()).await?)
+            let current = client.member(&name).await?;
+            let wanted =
+                crate::edit::edit(&writable_fields(current.value.clone()), &current.value, context.editor.as_deref())?;
+            Ok(client.replace_member(&name, &wanted, current.etag.as_deref()).await?)
         }
         Command::Get { name, key } => {
-            let now = client.member(&name).await?.value;
-            key.print(&now, &now.config)
+            let current = client.member(&name).await?.value;
+            key.print(&current, &current.config)
         }
         Command::Set { name, pairs } => {
             let Some(keys) = pairs.keys(&client, path(&name)).await? else { return Ok(()) };
@@ -293,7 +296,7 @@ async fn update_certificate(context: &Context, certificate: &FilePath, private_k
     let fingerprint = basalt_client::pem_fingerprint(&cluster_certificate)?;
     let wanted = Certificate { cluster_certificate, cluster_certificate_key };
     context.client()?.replace(Path::of("cluster/certificate"), &wanted, None).await?;
-    // This client would refuse the new certificate.
+    // Pin the new fingerprint, or this client would refuse the new certificate.
     let mut remotes = context.conf.remotes()?;
     let name = context.remote_name(&remotes);
     if let Some(remote) = remotes.remotes.get_mut(&name) {
@@ -351,21 +354,21 @@ fn path(member: &str) -> Path {
     Path::of("cluster/members").segment(member)
 }
 
-/// Changes a member and writes it back. Returns what `change` does.
+/// Reads a member, applies `change` and writes it back. Returns the result of `change`.
 async fn change<T>(context: &Context, name: &str, change: impl Clone + FnOnce(&mut Member) -> T) -> Result<T> {
     let client = context.client()?;
     retried(async || {
-        let now = client.member(name).await?;
-        let mut member = now.value;
+        let current = client.member(name).await?;
+        let mut member = current.value;
         let done = change.clone()(&mut member);
-        client.replace_member(name, &put(member), now.etag.as_deref()).await?;
+        client.replace_member(name, &writable_fields(member), current.etag.as_deref()).await?;
         Ok(done)
     })
     .await
 }
 
 /// The writable fields of a member.
-fn put(member: Member) -> MemberPut {
+fn writable_fields(member: Member) -> MemberPut {
     MemberPut {
         roles: Some(member.roles),
         failure_domain: Some(member.failure_domain),

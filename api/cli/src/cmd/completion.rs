@@ -14,10 +14,10 @@ use crate::output;
 /// With the name of a shell in this variable, the program prints candidates instead of running a command.
 pub(crate) const VARIABLE: &str = "BASALT_COMPLETE";
 
-/// The shells that can ask this program.
+/// The shells that support dynamic completion.
 pub(crate) const SHELLS: Shells<'static> = Shells(&[
-    &Scripted { shell: Bash, script: include_str!("completion/bash.sh") },
-    &Scripted { shell: Zsh, script: include_str!("completion/zsh.sh") },
+    &CustomScript { shell: Bash, script: include_str!("completion/bash.sh") },
+    &CustomScript { shell: Zsh, script: include_str!("completion/zsh.sh") },
     &Elvish,
     &Fish,
     &Powershell,
@@ -38,20 +38,20 @@ pub(crate) fn completion(args: &Completion) -> Result<()> {
     output::print(&String::from_utf8_lossy(&script))
 }
 
-/// This program as the user started it: by its name from `PATH`, or by its path.
+/// Returns the name or path by which this program was started. A relative path is made absolute.
 fn program() -> Result<String> {
     let name = std::env::args_os().next().unwrap_or_else(|| "basalt".into());
     let path = if Path::new(&name).components().count() > 1 { absolute(&name)? } else { name.into() };
     Ok(path.to_string_lossy().into_owned())
 }
 
-/// A shell whose usual script does not handle `REMOTE:NAME`.
-struct Scripted<S> {
+/// A shell with a custom registration script, because the script of clap does not handle `REMOTE:NAME`.
+struct CustomScript<S> {
     shell: S,
     script: &'static str,
 }
 
-impl<S: EnvCompleter> EnvCompleter for Scripted<S> {
+impl<S: EnvCompleter> EnvCompleter for CustomScript<S> {
     fn name(&self) -> &'static str {
         self.shell.name()
     }

@@ -87,11 +87,11 @@ pub(crate) struct Member {
     target: Option<String>,
 }
 
-/// Returns the member that a command about the server names.
+/// Returns the `--target` member of a command. Fails if the command also names an instance.
 fn target(command: &Command) -> Result<Option<&str>> {
     let (member, names_instance) = match command {
         Command::Get { words, member, .. } | Command::Unset { words, member, .. } => (member, words.len() == 2),
-        // Keys of the server have a dot, and names have none.
+        // Server keys contain a dot, and instance names do not.
         Command::Set { words, member, .. } => (member, words.first().is_some_and(|word| !word.contains(['.', '=']))),
         Command::Show { instance, member, .. } | Command::Edit { instance, member } => (member, instance.is_some()),
         Command::Device(_) | Command::Metadata(_) | Command::Template(_) | Command::Trust(_) => return Ok(None),
@@ -113,24 +113,24 @@ pub(crate) async fn run(context: &Context, command: Command) -> Result<()> {
     let client = context.client()?.at(target(&command)?);
     match command {
         Command::Get { words, property: true, .. } => {
-            let (instance, names) = of_instance(&words)?;
-            let now = client.instance(instance).await.map_err(state::named(instance))?.value;
-            names.iter().try_for_each(|name| property::print(&now, name))
+            let (instance, names) = split_instance(&words)?;
+            let current = client.instance(instance).await.map_err(state::name_if_not_found(instance))?.value;
+            names.iter().try_for_each(|name| property::print(&current, name))
         }
         Command::Set { words, property: true, .. } => {
-            let (instance, pairs) = of_instance(&words)?;
+            let (instance, pairs) = split_instance(&words)?;
             property::set(&client, path(instance), pairs::settings(pairs)?).await
         }
         Command::Unset { words, property: true, .. } => {
-            let (instance, names) = of_instance(&words)?;
+            let (instance, names) = split_instance(&words)?;
             let empty = names.iter().map(|name| (name.clone(), String::new()));
             property::set(&client, path(instance), empty.collect()).await
         }
         Command::Get { words, expanded, property: false, .. } => {
             let config = match &words[..] {
                 [instance, _] => {
-                    let now = client.instance(instance).await.map_err(state::named(instance))?.value;
-                    if expanded { now.expanded_config } else { now.config }
+                    let current = client.instance(instance).await.map_err(state::name_if_not_found(instance))?.value;
+                    if expanded { current.expanded_config } else { current.config }
                 }
                 _ => client.server().await?.value.config,
             };
@@ -148,30 +148,31 @@ pub(crate) async fn run(context: &Context, command: Command) -> Result<()> {
             if found { Ok(()) } else { bail!("{key} is not set") }
         }
         Command::Show { instance: Some(name), expanded, .. } => {
-            let now = client.instance(&name).await.map_err(state::named(&name))?.value;
+            let current = client.instance(&name).await.map_err(state::name_if_not_found(&name))?.value;
             if expanded {
                 let shown = Put {
-                    config: Some(now.expanded_config.clone()),
-                    devices: Some(now.expanded_devices.clone()),
-                    ..put(now)
+                    config: Some(current.expanded_config.clone()),
+                    devices: Some(current.expanded_devices.clone()),
+                    ..put(current)
                 };
                 return output::print(&output::yaml(&shown)?);
             }
-            output::print(&output::yaml(&put(now))?)
+            output::print(&output::yaml(&put(current))?)
         }
         Command::Show { instance: None, .. } => output::print(&output::yaml(&client.server().await?.value.config)?),
         Command::Edit { instance: Some(name), .. } => {
-            let now = client.instance(&name).await.map_err(state::named(&name))?;
-            let wanted: Put = crate::edit::edit(&put(now.value.clone()), &now.value, context.editor.as_deref())?;
-            client.replace_instance(&name, &wanted, now.etag.as_deref()).await?;
-            say_what_waits(context, &client, &now.value, wanted.config.as_ref()).await;
+            let current = client.instance(&name).await.map_err(state::name_if_not_found(&name))?;
+            let wanted: Put =
+                crate::edit::edit(&put(current.value.clone()), &current.value, context.editor.as_deref())?;
+            client.replace_instance(&name, &wanted, current.etag.as_deref()).await?;
+            report_deferred_keys(context, &client, &current.value, wanted.config.as_ref()).await;
             Ok(())
         }
         Command::Edit { instance: None, .. } => {
-            let now = client.server().await?;
-            let keys = &now.value.config;
+            let current = client.server().await?;
+            let keys = &current.value.config;
             let wanted: Map = crate::edit::edit(keys, keys, context.editor.as_deref())?;
-            replace_server(context, &client, wanted, now.etag.as_deref()).await
+            replace_server(context, &client, wanted, current.etag.as_deref()).await
         }
         Command::Device(_) | Command::Metadata(_) | Command::Template(_) | Command::Trust(_) => {
             unreachable!("handled above")
@@ -180,7 +181,7 @@ pub(crate) async fn run(context: &Context, command: Command) -> Result<()> {
 }
 
 /// Splits `INSTANCE NAME...`, since only instances have properties.
-fn of_instance(words: &[String]) -> Result<(&str, &[String])> {
+fn split_instance(words: &[String]) -> Result<(&str, &[String])> {
     match words {
         [instance, rest @ ..] if !rest.is_empty() => Ok((instance.as_str(), rest)),
         _ => bail!("--property needs the name of an instance"),
@@ -191,7 +192,7 @@ fn path(instance: &str) -> Path {
     Path::of("instances").segment(instance)
 }
 
-/// Changes the configuration of an instance, or that of the server. Returns what `change` does.
+/// Applies `change` to the configuration of an instance or of the server. Returns the result of `change`.
 async fn change<T>(
     context: &Context,
     client: &Client,
@@ -200,15 +201,15 @@ async fn change<T>(
 ) -> Result<T> {
     let Some(name) = instance else {
         return retried(async || {
-            let mut now = client.server().await?;
-            let done = change.clone()(&mut now.value.config);
-            replace_server(context, client, now.value.config, now.etag.as_deref()).await?;
+            let mut current = client.server().await?;
+            let done = change.clone()(&mut current.value.config);
+            replace_server(context, client, current.value.config, current.etag.as_deref()).await?;
             Ok(done)
         })
         .await;
     };
     let (before, wanted, done) = retried(async || {
-        let Tagged { value: before, etag } = client.instance(name).await.map_err(state::named(name))?;
+        let Tagged { value: before, etag } = client.instance(name).await.map_err(state::name_if_not_found(name))?;
         let mut after = before.clone();
         let done = change.clone()(&mut after.config);
         let wanted = put(after);
@@ -216,12 +217,12 @@ async fn change<T>(
         Ok((before, wanted, done))
     })
     .await?;
-    say_what_waits(context, client, &before, wanted.config.as_ref()).await;
+    report_deferred_keys(context, client, &before, wanted.config.as_ref()).await;
     Ok(done)
 }
 
-/// Names the changed keys that a running instance only reads when it starts.
-async fn say_what_waits(context: &Context, client: &Client, before: &Instance, after: Option<&Map>) {
+/// Prints the changed keys that take effect only at the next start of a running instance.
+async fn report_deferred_keys(context: &Context, client: &Client, before: &Instance, after: Option<&Map>) {
     if context.is_quiet() || !state::is_active(before.status_code) {
         return;
     }
@@ -230,14 +231,14 @@ async fn say_what_waits(context: &Context, client: &Client, before: &Instance, a
     let new = after.unwrap_or(&empty);
     let changed: BTreeSet<&String> =
         old.keys().chain(new.keys()).filter(|key| old.get(*key) != new.get(*key)).collect();
-    // The change is made. Without the tables there is nothing to add.
+    // The change has succeeded, so a failure to read the key tables only omits the notes.
     let Ok(tables) = reference::read(client).await else { return };
-    // Keys that begin with `boot.` are about starts, so this is clear.
-    let waits = |key: &&String| {
+    // `boot.*` keys obviously apply to the next start, so they need no note.
+    let is_deferred = |key: &&String| {
         !key.starts_with("boot.")
             && reference::find(&tables, INSTANCE, key).is_some_and(|entry| entry.liveupdate == "no")
     };
-    for key in changed.into_iter().filter(waits) {
+    for key in changed.into_iter().filter(is_deferred) {
         output::note(format!("{key} takes effect at the next start of {}", before.name));
     }
 }
@@ -250,7 +251,7 @@ async fn replace_server(context: &Context, client: &Client, config: Map, etag: O
     Ok(client.replace_server(&server::Put { config }, etag).await?)
 }
 
-/// Splits `[INSTANCE] KEY=VALUE...` or `[INSTANCE] KEY VALUE`. Keys of the server have a dot, and names have none.
+/// Splits `[INSTANCE] KEY=VALUE...` or `[INSTANCE] KEY VALUE`. Server keys contain a dot, and instance names do not.
 fn split(words: &[String]) -> Result<(Option<&str>, Map)> {
     match words {
         [key, _] if key.contains('.') && !key.contains('=') => Ok((None, pairs::settings(words)?)),

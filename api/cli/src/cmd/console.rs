@@ -58,7 +58,7 @@ pub(crate) struct Console {
 pub(crate) async fn console(context: &Context, args: Console) -> Result<()> {
     let client = context.client()?;
     if args.show_log {
-        let log = client.console_log(&args.name).await.map_err(state::named(&args.name))?;
+        let log = client.console_log(&args.name).await.map_err(state::name_if_not_found(&args.name))?;
         return output::print(&String::from_utf8_lossy(&log));
     }
     if let Some(file) = args.screenshot {
@@ -75,7 +75,7 @@ pub(crate) async fn console(context: &Context, args: Console) -> Result<()> {
     if let Some(protocol) = protocol {
         let screen = client.screen(&args.name, protocol, args.force).await?;
         return match args.port {
-            Some(port) => viewer::offer(screen, protocol, port).await,
+            Some(port) => viewer::serve_on_port(screen, protocol, port).await,
             None => viewer::show(screen, protocol).await,
         };
     }
@@ -87,7 +87,7 @@ pub(crate) async fn console(context: &Context, args: Console) -> Result<()> {
     }
     let (width, height) = terminal::size();
     let wanted = instance::Console { width, height, kind: "console".to_owned(), force: args.force };
-    let session = client.console(&args.name, &wanted).await.map_err(state::named(&args.name))?;
+    let session = client.console(&args.name, &wanted).await.map_err(state::name_if_not_found(&args.name))?;
     output::note("Attached to the console. Press Ctrl-A q to detach.");
     let (sender, control) = mpsc::channel(16);
     let (input, left) = Detachable::new(tokio::io::stdin());

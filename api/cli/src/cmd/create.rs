@@ -14,7 +14,7 @@ use clap::Args;
 use super::image::{self, remote};
 use crate::context::Context;
 use crate::{edit, flags, output, pairs};
-use vm::{Extras, SYSTEM};
+use vm::{Extras, OS_KEY};
 
 #[derive(Debug, Args)]
 pub(crate) struct Create {
@@ -83,17 +83,17 @@ pub(crate) async fn create(context: &Context, mut args: Create, start: bool) -> 
             Err(error) => return Err(Box::pin(with_other_refusal(&client, args, error)).await),
         }
     };
-    let system = image.filter(|_| args.vm).and_then(|mut image| image.properties.remove("os"));
+    let system = if args.vm { image.and_then(|mut image| image.properties.remove("os")) } else { None };
     let iso = args.iso.take();
     let target = args.target.take();
     let is_windows = args.windows;
     let only_plans = args.plan;
     let mut wanted = request(&client, args, source, start).await?;
-    // Users who name the system themselves also choose its hardware.
-    let implied = system.filter(|os| os.to_lowercase().contains("windows") && !wanted.config.contains_key(SYSTEM));
+    // Users who set `image.os` themselves also choose the virtual hardware.
+    let implied = system.filter(|os| os.to_lowercase().contains("windows") && !wanted.config.contains_key(OS_KEY));
     let windows = implied.or_else(|| is_windows.then(|| "Windows".to_owned()));
     let notes = if iso.is_some() || windows.is_some() {
-        Box::pin(vm::equip(context, &mut wanted, &Extras { iso, windows, target })).await?
+        Box::pin(vm::add_extras(context, &mut wanted, &Extras { iso, windows, target })).await?
     } else {
         vm::Notes::default()
     };
@@ -103,8 +103,8 @@ pub(crate) async fn create(context: &Context, mut args: Create, start: bool) -> 
     let created = Box::pin(async {
         let operation = client.create_instance(&wanted).await?;
         let name = instance_name(&operation).unwrap_or_else(|| wanted.name.clone());
-        let doing = if start { format!("Launching {name}") } else { format!("Creating {name}") };
-        context.follow(&client, &operation, &doing).await?;
+        let activity = if start { format!("Launching {name}") } else { format!("Creating {name}") };
+        context.follow(&client, &operation, &activity).await?;
         anyhow::Ok(name)
     })
     .await;
@@ -115,7 +115,7 @@ pub(crate) async fn create(context: &Context, mut args: Create, start: bool) -> 
     context.say(format!("{} {name}", if start { "Launched" } else { "Created" }))
 }
 
-/// Adds to the error for a missing image why the instance would be refused even with one.
+/// Extends the error for a missing image with any other reason for which the server would refuse the instance.
 async fn with_other_refusal(client: &Client, args: Create, error: anyhow::Error) -> anyhow::Error {
     if !error.downcast_ref::<basalt_client::Error>().is_some_and(basalt_client::Error::is_not_found) {
         return error;
@@ -131,8 +131,8 @@ async fn with_other_refusal(client: &Client, args: Create, error: anyhow::Error)
 async fn request(client: &Client, args: Create, source: Source, start: bool) -> Result<Post> {
     let name = if args.empty { args.image } else { args.name };
     let mut config = pairs::map(&args.config)?;
-    let given: Put = edit::described(&Instance::default())?;
-    // Another instance's `config show` contains its addresses and state.
+    let given: Put = edit::read_optional_object(&Instance::default())?;
+    // The input may be the `config show` of another instance, whose `volatile.*` keys must not be copied.
     let own = given.config.unwrap_or_default().into_iter().filter(|(key, _)| !key.starts_with("volatile."));
     for (key, value) in own {
         config.entry(key).or_insert(value);
@@ -179,18 +179,18 @@ async fn request(client: &Client, args: Create, source: Source, start: bool) -> 
     })
 }
 
-/// Devices without a type change a device from the profiles. They get its other keys from there, since a device of an
-/// instance replaces the whole device of a profile.
+/// Completes each device without a type from the profile device of the same name. This is necessary because an instance
+/// device replaces the whole profile device.
 async fn inherit_devices(client: &Client, profiles: Option<&[String]>, devices: &mut Devices) -> Result<()> {
     if devices.values().all(|device| device.contains_key("type")) {
         return Ok(());
     }
-    let usual = ["default".to_owned()];
-    for name in profiles.unwrap_or(&usual).iter().rev() {
+    let default_profiles = ["default".to_owned()];
+    for name in profiles.unwrap_or(&default_profiles).iter().rev() {
         let profile = client.object::<basalt_types::profile::Profile>(name).await?.value;
         for (device, keys) in devices.iter_mut().filter(|(_, keys)| !keys.contains_key("type")) {
             for (key, value) in profile.devices.get(device).into_iter().flatten() {
-                // These keys say what an interface is connected to, and a network replaces them.
+                // `network` replaces `nictype` and `parent`, so these are not inherited.
                 if !(keys.contains_key("network") && ["nictype", "parent"].contains(&key.as_str())) {
                     keys.entry(key.clone()).or_insert_with(|| value.clone());
                 }
@@ -204,10 +204,10 @@ pub(super) async fn source(context: &Context, client: &Client, image: &str, vm: 
     Ok(find(context, client, image, vm).await?.0)
 }
 
-/// The source that names an image, and the description of that, unless it is on an image server.
+/// Resolves an image name to an instance source. Also returns the image, unless it is on an image server.
 async fn find(context: &Context, client: &Client, image: &str, vm: bool) -> Result<(Source, Option<Image>)> {
     let kind = "image".to_owned();
-    let image = remote::in_current(context, image)?;
+    let image = remote::strip_current_remote(context, image)?;
     if let Some(remote_image) = remote::find(context, image, vm).await? {
         let PostSource { mode, server, protocol, alias, fingerprint, certificate, secret, .. } = remote_image.source;
         let source =

@@ -83,7 +83,7 @@ pub(crate) enum Owner {
     Profile,
 }
 
-/// Says in the help of a command that the owner is a profile.
+/// Changes the placeholder `INSTANCE` to `PROFILE` in the help of a command.
 pub(crate) fn of_profile(argument: clap::Arg) -> clap::Arg {
     let is_owner = argument.get_id().as_str() == "owner";
     if is_owner { argument.value_name("PROFILE") } else { argument }
@@ -92,19 +92,19 @@ pub(crate) fn of_profile(argument: clap::Arg) -> clap::Arg {
 pub(crate) async fn run(context: &Context, command: Command, owner: Owner) -> Result<()> {
     let client = context.client()?;
     match command {
-        Command::List { owner: of } => {
-            let devices = read(&client, owner, &of).await?;
+        Command::List { owner: owner_name } => {
+            let devices = read(&client, owner, &owner_name).await?;
             devices.keys().try_for_each(output::line)
         }
-        Command::Show { owner: of } => output::print(&output::yaml(&read(&client, owner, &of).await?)?),
-        Command::Get { owner: of, name, key } => {
-            let devices = read(&client, owner, &of).await?;
+        Command::Show { owner: owner_name } => output::print(&output::yaml(&read(&client, owner, &owner_name).await?)?),
+        Command::Get { owner: owner_name, name, key } => {
+            let devices = read(&client, owner, &owner_name).await?;
             output::line(find(&devices, &name)?.get(&key).map_or("", String::as_str))
         }
-        Command::Add { owner: of, name, kind, pairs } => {
+        Command::Add { owner: owner_name, name, kind, pairs } => {
             let mut device = pairs::map(&pairs)?;
             device.insert("type".to_owned(), kind);
-            change(&client, owner, &of, |devices| {
+            change(&client, owner, &owner_name, |devices| {
                 if devices.contains_key(&name) {
                     bail!("device {name} already exists");
                 }
@@ -113,45 +113,46 @@ pub(crate) async fn run(context: &Context, command: Command, owner: Owner) -> Re
             })
             .await
         }
-        Command::Set { owner: of, name, pairs } => {
+        Command::Set { owner: owner_name, name, pairs } => {
             let pairs = pairs::settings(&pairs)?;
-            change(&client, owner, &of, |devices| {
+            change(&client, owner, &owner_name, |devices| {
                 find_mut(devices, &name)?.extend(pairs);
                 Ok(())
             })
             .await
         }
-        Command::Unset { owner: of, name, key } => {
-            change(&client, owner, &of, |devices| {
+        Command::Unset { owner: owner_name, name, key } => {
+            change(&client, owner, &owner_name, |devices| {
                 let removed = find_mut(devices, &name)?.remove(&key);
                 removed.map(drop).with_context(|| format!("device {name} has no key {key}"))
             })
             .await
         }
-        Command::Remove { owner: of, names } => {
-            change(&client, owner, &of, |devices| {
+        Command::Remove { owner: owner_name, names } => {
+            change(&client, owner, &owner_name, |devices| {
                 names.iter().try_for_each(|name| {
                     devices.remove(name).map(drop).with_context(|| format!("there is no device {name}"))
                 })
             })
             .await
         }
-        Command::Override { owner: of, name, pairs } => {
-            override_device(&client, owner, &of, name, pairs::map(&pairs)?).await
+        Command::Override { owner: owner_name, name, pairs } => {
+            override_device(&client, owner, &owner_name, name, pairs::map(&pairs)?).await
         }
     }
 }
 
-async fn override_device(client: &Client, owner: Owner, of: &str, name: String, pairs: Map) -> Result<()> {
+async fn override_device(client: &Client, owner: Owner, owner_name: &str, name: String, pairs: Map) -> Result<()> {
     if owner == Owner::Profile {
         bail!("only instances can override devices from profiles");
     }
-    let inherited = client.instance(of).await.map_err(state::named(of))?.value.expanded_devices;
+    let inherited =
+        client.instance(owner_name).await.map_err(state::name_if_not_found(owner_name))?.value.expanded_devices;
     let mut device = find(&inherited, &name)?.clone();
     device.extend(pairs);
-    change(client, owner, of, |devices| {
+    change(client, owner, owner_name, |devices| {
         if devices.contains_key(&name) {
-            bail!("{of} already has its own device {name}: use `device set`");
+            bail!("{owner_name} already has its own device {name}: use `device set`");
         }
         devices.insert(name, device);
         Ok(())
@@ -159,10 +160,12 @@ async fn override_device(client: &Client, owner: Owner, of: &str, name: String, 
     .await
 }
 
-async fn read(client: &Client, owner: Owner, of: &str) -> Result<Devices> {
+async fn read(client: &Client, owner: Owner, owner_name: &str) -> Result<Devices> {
     Ok(match owner {
-        Owner::Instance => client.instance(of).await.map_err(state::named(of))?.value.devices,
-        Owner::Profile => client.object::<Profile>(of).await?.value.devices,
+        Owner::Instance => {
+            client.instance(owner_name).await.map_err(state::name_if_not_found(owner_name))?.value.devices
+        }
+        Owner::Profile => client.object::<Profile>(owner_name).await?.value.devices,
     })
 }
 
@@ -170,21 +173,21 @@ async fn read(client: &Client, owner: Owner, of: &str) -> Result<Devices> {
 pub(super) async fn change(
     client: &Client,
     owner: Owner,
-    of: &str,
+    owner_name: &str,
     change: impl Clone + FnOnce(&mut Devices) -> Result<()>,
 ) -> Result<()> {
     retried(async || match owner {
         Owner::Instance => {
-            let mut now = client.instance(of).await.map_err(state::named(of))?;
-            change.clone()(&mut now.value.devices)?;
-            Ok(client.replace_instance(of, &put_instance::put(now.value), now.etag.as_deref()).await?)
+            let mut current = client.instance(owner_name).await.map_err(state::name_if_not_found(owner_name))?;
+            change.clone()(&mut current.value.devices)?;
+            Ok(client.replace_instance(owner_name, &put_instance::put(current.value), current.etag.as_deref()).await?)
         }
         Owner::Profile => {
-            let now = client.object::<Profile>(of).await?;
-            let Profile { description, config, mut devices, .. } = now.value;
+            let current = client.object::<Profile>(owner_name).await?;
+            let Profile { description, config, mut devices, .. } = current.value;
             change.clone()(&mut devices)?;
             let put = profile::Put { description: Some(description), config: Some(config), devices: Some(devices) };
-            Ok(client.replace_object::<Profile>(of, &put, now.etag.as_deref()).await?)
+            Ok(client.replace_object::<Profile>(owner_name, &put, current.etag.as_deref()).await?)
         }
     })
     .await

@@ -16,7 +16,7 @@ use crate::context::Context;
 use crate::output::{self, Format, Output};
 use crate::table::Table;
 
-/// Members wait 5 seconds for each other.
+/// Timeout of the request. It includes the 5 seconds that the answering member waits for the other members.
 const DEADLINE: Duration = Duration::from_secs(30);
 
 #[derive(Debug, Args)]
@@ -32,36 +32,38 @@ pub(crate) struct Doctor {
 }
 
 pub(crate) async fn doctor(context: &Context, args: Doctor) -> Result<u8> {
-    let file = args.bundle.as_deref().map(archive::place).transpose()?;
+    let file = args.bundle.as_deref().map(archive::output_path).transpose()?;
     let client = context.client()?.in_project(None).at(args.target.as_deref());
-    let found = match tokio::time::timeout(DEADLINE, ask(&client, file.is_some())).await {
+    let found = match tokio::time::timeout(DEADLINE, fetch_report(&client, file.is_some())).await {
         Ok(Ok(found)) => found,
-        Err(_) => unanswered(&client, &format!("no response within {} s", DEADLINE.as_secs()), None),
+        Err(_) => unreachable_report(&client, &format!("no response within {} s", DEADLINE.as_secs()), None),
         Ok(Err(error @ (Error::Connect { .. } | Error::Transport { .. }))) => {
-            let hint = error.next_step().filter(|_| matches!(error, Error::Connect { .. }));
-            unanswered(&client, &anyhow::Error::new(error).root_cause().to_string(), hint)
+            let hint = if matches!(error, Error::Connect { .. }) { error.next_step() } else { None };
+            unreachable_report(&client, &anyhow::Error::new(error).root_cause().to_string(), hint)
         }
         Ok(Err(error)) => return Err(error.into()),
     };
-    // First, as the reader of the report may close its pipe.
+    // Write the archive first: printing fails if the reader of the report closes its pipe.
     if let Some(file) = &file {
         archive::write(file, &found)?;
     }
     print(args.output, &found.checkup, &found.checkup.findings, || found.checkup.text())?;
-    if let Some(file) = file.filter(|_| !context.is_quiet()) {
+    if let Some(file) = file
+        && !context.is_quiet()
+    {
         output::note(format!("Wrote {}. It has names and addresses: read it before you send it.", file.display()));
     }
     Ok(u8::from(!found.checkup.healthy))
 }
 
-async fn ask(client: &Client, with_files: bool) -> Result<Bundle, Error> {
+async fn fetch_report(client: &Client, with_files: bool) -> Result<Bundle, Error> {
     if with_files {
         return client.get(Path::of("support-bundle")).await;
     }
     Ok(Bundle { checkup: client.get(Path::of("doctor")).await?, ..Bundle::default() })
 }
 
-fn unanswered(client: &Client, why: &str, hint: Option<String>) -> Bundle {
+fn unreachable_report(client: &Client, why: &str, hint: Option<String>) -> Bundle {
     let what = format!("the agent at {} does not answer: {why}", client.endpoint());
     let steps = "on its host, run `systemctl status basaltd`, `journalctl -u basaltd -n 50` and `basaltd --doctor`";
     let remedy = hint.map_or_else(|| steps.to_owned(), |hint| format!("{steps}. Hint: {hint}"));

@@ -90,7 +90,7 @@ pub(crate) async fn exec(context: &Context, args: Exec) -> Result<u8> {
         cwd: args.cwd.unwrap_or_default(),
         ..instance::Exec::default()
     };
-    let session = context.client()?.exec(&args.name, &wanted).await.map_err(state::named(&args.name))?;
+    let session = context.client()?.exec(&args.name, &wanted).await.map_err(state::name_if_not_found(&args.name))?;
     attach(session, interactive, args.disable_stdin).await
 }
 

@@ -14,8 +14,8 @@ use time::{Duration, OffsetDateTime};
 use crate::context::Context;
 use crate::{progress, terminal};
 
-/// Stands for standard input and output.
-pub(crate) const STANDARD: &str = "-";
+/// The file name that means standard input or output.
+pub(crate) const STDIO: &str = "-";
 
 #[derive(Debug, Args)]
 pub(crate) struct Export {
@@ -59,7 +59,7 @@ impl Format {
 
 pub(crate) async fn export(context: &Context, args: Export) -> Result<()> {
     let client = context.client()?;
-    if args.with_volumes && args.file.as_deref() == Some(FilePath::new(STANDARD)) {
+    if args.with_volumes && args.file.as_deref() == Some(FilePath::new(STDIO)) {
         bail!("--with-volumes writes several files: specify a directory instead of standard output");
     }
     let wanted = Post {
@@ -72,13 +72,13 @@ pub(crate) async fn export(context: &Context, args: Export) -> Result<()> {
     save(context, &client, of, args.instance.as_str(), args.file.as_deref(), wanted).await
 }
 
-/// Returns when the server deletes a temporary backup, in case that nobody is left to do it.
+/// Returns the expiry time of a temporary backup, so that the server deletes it if this client is interrupted.
 pub(crate) fn expiry() -> Result<String> {
     let tomorrow = OffsetDateTime::now_utc() + Duration::DAY;
     tomorrow.format(&Rfc3339).context("the clock of this host is wrong")
 }
 
-/// Backs up what is at the path `of`, and saves that as `file`.
+/// Creates a temporary backup of the instance or volume at the API path `of`, and downloads it to `file`.
 pub(crate) async fn save(
     context: &Context,
     client: &Client,
@@ -92,19 +92,19 @@ pub(crate) async fn save(
     }
     wanted.expires_at = Some(expiry()?);
     let started = client.create_backup(of.clone(), &wanted).await.with_context(|| name.to_owned())?;
-    let made = context.follow(client, &started, &format!("Backing up {name}")).await?;
-    let backup = &Client::backup_name(&made)?;
+    let creation = context.follow(client, &started, &format!("Backing up {name}")).await?;
+    let backup = &Client::backup_name(&creation)?;
     let mut volumes = Vec::new();
     let saved = async {
         if wanted.with_volumes {
-            download_volumes(client, name, &made, file, &mut volumes).await?;
+            download_volumes(client, name, &creation, file, &mut volumes).await?;
         }
         let own = of.clone().with_some("without-volumes", wanted.with_volumes.then_some("true"));
         download(client, own, backup, file, "").await
     };
     let saved = match Box::pin(saved).await {
         Err(error) => {
-            Err(server_reason(client, &made).await.map_or(error, |why| anyhow!("cannot export {name}: {why}")))
+            Err(server_reason(client, &creation).await.map_or(error, |why| anyhow!("cannot export {name}: {why}")))
         }
         saved => saved,
     };
@@ -128,16 +128,17 @@ pub(crate) async fn save(
     }
 }
 
-/// Returns why the server has broken off the download of the backup that was `made`, or of one of its volumes.
-async fn server_reason(client: &Client, made: &Operation) -> Option<String> {
-    let volumes = made.metadata.as_ref().and_then(|metadata| metadata.get("volumes")?.as_array());
+/// Returns the server's error for a failed download of a backup or its volumes. `creation` is the operation that
+/// created the backup.
+async fn server_reason(client: &Client, creation: &Operation) -> Option<String> {
+    let volumes = creation.metadata.as_ref().and_then(|metadata| metadata.get("volumes")?.as_array());
     let is_of_volume = |operation: &Operation| {
         let name = Client::backup_name(operation).unwrap_or_default();
         volumes.is_some_and(|all| all.iter().any(|volume| volume["id"] == name))
     };
     // An earlier backup may have had the same name.
     let time = |operation: &Operation| OffsetDateTime::parse(&operation.created_at, &Rfc3339).ok();
-    let is_own = |operation: &Operation| operation.resources == made.resources && time(operation) >= time(made);
+    let is_own = |operation: &Operation| operation.resources == creation.resources && time(operation) >= time(creation);
     let mut all = client.operations(false).await.ok()?.into_iter();
     let failed = all.find(|found| found.description == EXPORTING && (is_own(found) || is_of_volume(found)));
     failed.map(|found| found.err)
@@ -147,11 +148,11 @@ async fn server_reason(client: &Client, made: &Operation) -> Option<String> {
 async fn download_volumes(
     client: &Client,
     instance: &str,
-    made: &Operation,
+    creation: &Operation,
     file: Option<&FilePath>,
     saved: &mut Vec<(String, PathBuf)>,
 ) -> Result<()> {
-    let listed = made.metadata.as_ref().and_then(|metadata| metadata.get("volumes"));
+    let listed = creation.metadata.as_ref().and_then(|metadata| metadata.get("volumes"));
     let listed = listed.context("the server does not support --with-volumes: export each volume separately")?;
     let volumes: Vec<AttachedVolume> = serde_json::from_value(listed.clone())?;
     let directory = file.and_then(|file| file.ancestors().take(2).find(|path| path.is_dir()));
@@ -169,7 +170,7 @@ async fn download_volumes(
     Ok(())
 }
 
-/// Returns how the name of a volume's file begins, given the file of its instance.
+/// Returns the prefix of a volume's file name, which is derived from the file name of its instance.
 pub(super) fn volume_prefix(instance: &FilePath, volume: &AttachedVolume) -> String {
     let name = instance.file_name().unwrap_or_default().to_string_lossy();
     let stem = name.split(".tar").next().unwrap_or_default();
@@ -178,7 +179,8 @@ pub(super) fn volume_prefix(instance: &FilePath, volume: &AttachedVolume) -> Str
     format!("{stem}.{}.", device.replace('%', "%25").replace('.', "%2E").replace('/', "%2F"))
 }
 
-/// Returns the path of the file; `None` if that is standard output. `prefix` precedes the name that the server proposes.
+/// Downloads a backup. Returns the path of the file, or `None` for standard output. `prefix` precedes the file name
+/// that the server proposes.
 async fn download(
     client: &Client,
     of: Path,
@@ -191,18 +193,18 @@ async fn download(
         Some(file) => file.to_owned(),
         None => format!("{prefix}{proposed}").into(),
     };
-    let (bar, feed) = progress::transfer("Exporting");
+    let (bar, on_progress) = progress::transfer("Exporting");
     let save = async {
-        if file == Some(FilePath::new(STANDARD)) {
-            client.stream_backup(of, backup, tokio::io::stdout(), feed).await.map(|()| None)
+        if file == Some(FilePath::new(STDIO)) {
+            client.stream_backup(of, backup, tokio::io::stdout(), on_progress).await.map(|()| None)
         } else {
-            client.download_backup(of, backup, place, feed).await.map(Some)
+            client.download_backup(of, backup, place, on_progress).await.map(Some)
         }
     };
-    // A download that is dropped leaves no file.
+    // Dropping the download removes its partial file.
     let saved = tokio::select! {
         saved = Box::pin(save) => saved.map_err(anyhow::Error::from),
-        ended = terminal::end_is_wanted() => ended.and_then(|()| bail!("interrupted: nothing was exported")),
+        ended = terminal::termination_signal() => ended.and_then(|()| bail!("interrupted: nothing was exported")),
     };
     bar.finish_and_clear();
     saved

@@ -145,7 +145,7 @@ pub(crate) enum Kind {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Place {
     pub(crate) tree: Tree,
-    /// Absolute path in it.
+    /// Absolute path within `tree`.
     pub(crate) path: String,
 }
 

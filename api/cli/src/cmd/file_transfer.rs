@@ -9,10 +9,10 @@ use crate::cmd::export;
 use crate::context::Context;
 use crate::progress;
 
-/// Bytes between the download and the upload.
-const BUFFER: usize = 1 << 20;
+/// Size of the pipe between the download and the upload, in bytes.
+const BUFFER_SIZE: usize = 1 << 20;
 
-/// The programs at the two ends of a move.
+/// Which end of a move is a Basalt server.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Route {
     /// Both are Basalt, or neither is.
@@ -42,14 +42,14 @@ async fn has_extension(client: &Client, extension: &str) -> Result<bool> {
     Ok(client.at(None).server().await?.value.api_extensions.iter().any(|name| name == extension))
 }
 
-/// An instance or a volume, and what it becomes on the other server.
+/// The transfer of an instance or volume to another server.
 pub(crate) struct FileTransfer<'a> {
     pub(crate) from: &'a Client,
     pub(crate) source: Path,
     pub(crate) to: &'a Client,
     pub(crate) collection: Path,
     pub(crate) name: &'a str,
-    /// The pool of an instance. That of a volume is part of `collection`.
+    /// The target pool of an instance. For a volume, the pool is part of `collection`.
     pub(crate) pool: Option<&'a str>,
     pub(crate) without_snapshots: bool,
 }
@@ -66,13 +66,13 @@ impl FileTransfer<'_> {
             ..Post::default()
         };
         let started = from.create_backup(source.clone(), &wanted).await?;
-        let made = context.follow(from, &started, &format!("Backing up {name}")).await?;
-        let backup = Client::backup_name(&made)?;
-        let (writer, reader) = tokio::io::duplex(BUFFER);
-        let (bar, feed) = progress::transfer("Moving");
-        let download = Box::pin(from.stream_backup(source.clone(), &backup, writer, feed));
+        let creation = context.follow(from, &started, &format!("Backing up {name}")).await?;
+        let backup = Client::backup_name(&creation)?;
+        let (writer, reader) = tokio::io::duplex(BUFFER_SIZE);
+        let (bar, on_progress) = progress::transfer("Moving");
+        let download = Box::pin(from.stream_backup(source.clone(), &backup, writer, on_progress));
         let file = Source::Reader(Box::new(reader));
-        let upload = Box::pin(to.upload_backup(collection, file, (Some(name), pool), Box::new(|_, _| ())));
+        let upload = Box::pin(to.upload_backup(collection, file, Some(name), pool, Box::new(|_, _| ())));
         let (downloaded, uploaded) = tokio::join!(download, upload);
         bar.finish_and_clear();
         let imported = match (downloaded, uploaded) {

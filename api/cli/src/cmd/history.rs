@@ -33,7 +33,7 @@ pub(crate) struct History {
     output: Output,
 }
 
-/// A step in which something was measured. CPU is in CPUs kept busy, the rest in bytes or bytes per second.
+/// The measurements of one time step. CPU usage is a number of busy CPUs; other values are bytes or bytes per second.
 #[derive(Debug, Serialize)]
 struct Point {
     time: String,
@@ -53,7 +53,9 @@ pub(crate) async fn history(context: &Context, args: History) -> Result<()> {
     let history = match (&args.member, &args.pool) {
         (Some(member), _) => client.history("cluster/members", member, &args.range).await?,
         (_, Some(pool)) => client.history("storage-pools", pool, &args.range).await?,
-        (None, None) => client.history("instances", &name, &args.range).await.map_err(state::named(&name))?,
+        (None, None) => {
+            client.history("instances", &name, &args.range).await.map_err(state::name_if_not_found(&name))?
+        }
     };
     let points = points(&history);
     let plain = matches!(args.output.format, Format::Csv | Format::HeadedCsv);

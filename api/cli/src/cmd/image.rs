@@ -144,9 +144,9 @@ pub(crate) async fn run(context: &Context, command: Command) -> Result<()> {
             files.iter().try_for_each(|file| context.say(file.display().to_string()))
         }
         Command::Edit { image } => {
-            let now = find(&client, &image).await?;
-            let wanted = crate::edit::edit(&put(now.value.clone()), &now.value, context.editor.as_deref())?;
-            Ok(client.replace(path(&now.value.fingerprint), &wanted, now.etag.as_deref()).await?)
+            let current = find(&client, &image).await?;
+            let wanted = crate::edit::edit(&put(current.value.clone()), &current.value, context.editor.as_deref())?;
+            Ok(client.replace(path(&current.value.fingerprint), &wanted, current.etag.as_deref()).await?)
         }
         Command::GetProperty { image, key } => {
             let properties = find(&client, &image).await?.value.properties;
@@ -194,10 +194,10 @@ fn put(image: Image) -> Put {
 /// Changes the properties of an image.
 async fn change(client: &Client, name: &str, change: impl Clone + FnOnce(&mut Map) -> Result<()>) -> Result<()> {
     retried(async || {
-        let mut now = find(client, name).await?;
-        change.clone()(&mut now.value.properties)?;
-        let path = path(&now.value.fingerprint);
-        Ok(client.replace(path, &put(now.value), now.etag.as_deref()).await?)
+        let mut current = find(client, name).await?;
+        change.clone()(&mut current.value.properties)?;
+        let path = path(&current.value.fingerprint);
+        Ok(client.replace(path, &put(current.value), current.etag.as_deref()).await?)
     })
     .await
 }
@@ -220,7 +220,7 @@ pub(super) async fn find(client: &Client, name: &str) -> Result<Tagged<Image>> {
 
 async fn import(context: &Context, client: &Client, args: Import) -> Result<()> {
     if let Some(url) = args.file.to_str().filter(|text| text.starts_with("https://")) {
-        let mut post = remote::by_url(url, &args.alias, args.public);
+        let mut post = remote::url_request(url, &args.alias, args.public);
         post.properties = pairs::map(&args.property)?;
         return remote::pull(context, &post, "Importing").await;
     }
@@ -229,8 +229,8 @@ async fn import(context: &Context, client: &Client, args: Import) -> Result<()> 
         None => ImageSource::Unified(args.file),
     };
     let upload = ImageUpload { source, public: args.public, properties: pairs::map(&args.property)? };
-    let (bar, feed) = progress::transfer("Sending");
-    let started = Box::pin(client.upload_image(&upload, feed)).await;
+    let (bar, on_progress) = progress::transfer("Sending");
+    let started = Box::pin(client.upload_image(&upload, on_progress)).await;
     bar.finish_and_clear();
     let fingerprint = match context.follow(client, &started?, "Unpacking").await {
         Ok(ended) => fingerprint_of(&ended)?,

@@ -9,7 +9,7 @@ use basalt_client::{Client, Path, Progress, Source};
 use basalt_types::operation::Operation;
 use clap::Args;
 
-use crate::cmd::export::STANDARD;
+use crate::cmd::export::STDIO;
 use crate::context::Context;
 use crate::progress;
 
@@ -35,37 +35,40 @@ pub(crate) struct Import {
 
 pub(crate) async fn import(context: &Context, args: Import) -> Result<()> {
     let client = context.client()?.at(args.target.as_deref());
-    let names = (args.name.as_deref(), args.storage.as_deref());
-    let is_alone = args.without_volumes || args.file == FilePath::new(STANDARD);
+    let new_name = args.name.as_deref();
+    let pool = args.storage.as_deref();
+    let skips_volumes = args.without_volumes || args.file == FilePath::new(STDIO);
     let instances = Path::of("instances")
         .with_some("without-volumes", args.without_volumes.then_some("true"))
         .with_some("share-disks", args.share_disks.then_some("true"));
-    let name = match if is_alone { None } else { volumes::find(&args.file)? } {
+    let name = match if skips_volumes { None } else { volumes::find(&args.file)? } {
         Some((instance, volumes)) => {
-            send(context, &client, names.0, |feed| {
-                client.upload_with_volumes(instances, &instance, &volumes, names, feed)
+            send(context, &client, new_name, |on_progress| {
+                client.upload_with_volumes(instances, &instance, &volumes, new_name, pool, on_progress)
             })
             .await?
         }
-        None => upload(context, &client, instances, &args.file, names).await?,
+        None => upload(context, &client, instances, &args.file, new_name, pool).await?,
     };
     context.say(format!("Created instance {name}"))
 }
 
-/// Adds what is in a backup file to the collection `to`, in this pool if that is not a part of the path. Returns its name.
+/// Uploads a backup file to the collection `to`, and returns the name of the new object. `pool` is only for collections
+/// whose path names no pool.
 pub(crate) async fn upload(
     context: &Context,
     client: &Client,
     to: Path,
     file: &FilePath,
-    (name, pool): (Option<&str>, Option<&str>),
+    name: Option<&str>,
+    pool: Option<&str>,
 ) -> Result<String> {
-    let file = if file == FilePath::new(STANDARD) {
+    let file = if file == FilePath::new(STDIO) {
         Source::Reader(Box::new(tokio::io::stdin()))
     } else {
         Source::File(file.to_owned())
     };
-    send(context, client, name, |feed| client.upload_backup(to, file, (name, pool), feed)).await
+    send(context, client, name, |on_progress| client.upload_backup(to, file, name, pool, on_progress)).await
 }
 
 /// Shows the progress of an `upload`, and returns the name of what it has created.
@@ -78,17 +81,17 @@ async fn send<Fut>(
 where
     Fut: Future<Output = basalt_client::Result<Operation>>,
 {
-    let (bar, feed) = progress::transfer("Importing");
+    let (bar, on_progress) = progress::transfer("Importing");
     // The server unpacks the file as it arrives.
-    let started = Box::pin(upload(feed)).await;
+    let started = Box::pin(upload(on_progress)).await;
     bar.finish_and_clear();
-    let made = context.follow(client, &started?, "Importing").await?;
-    Ok(name.map(str::to_owned).or_else(|| created_name(&made)).unwrap_or_default())
+    let operation = context.follow(client, &started?, "Importing").await?;
+    Ok(name.map(str::to_owned).or_else(|| created_name(&operation)).unwrap_or_default())
 }
 
 /// Returns the name of the instance or volume that an operation has created.
-pub(crate) fn created_name(made: &Operation) -> Option<String> {
-    let urls = made.resources.as_ref()?;
+pub(crate) fn created_name(operation: &Operation) -> Option<String> {
+    let urls = operation.resources.as_ref()?;
     let url = ["instances", "storage_volumes"].into_iter().find_map(|kind| urls.get(kind)?.first())?;
     Some(Path::last_name(url))
 }

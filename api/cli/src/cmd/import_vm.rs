@@ -40,7 +40,7 @@ use futures_util::future::try_join;
 use tokio::io::{AsyncWriteExt, DuplexStream};
 
 use self::image::Image;
-use self::manifest::Sum;
+use self::manifest::Checksum;
 use self::plan::{Cluster, ImportOptions, Plan};
 use self::reader::Reader;
 use self::runs::Runs;
@@ -50,8 +50,8 @@ use crate::cmd::device::{self, Owner};
 use crate::context::Context;
 use crate::{output, pairs, progress, reference, terminal};
 
-/// Bytes between the disk and the network.
-const BUFFER: usize = 4 << 20;
+/// Size of the pipe between the disk reader and the upload, in bytes.
+const BUFFER_SIZE: usize = 4 << 20;
 const INTERRUPTED: &str = "interrupted: nothing was imported";
 
 #[derive(Debug, Args)]
@@ -88,46 +88,46 @@ pub(crate) struct ImportVm {
     plan: bool,
 }
 
-/// What has been created so far.
+/// The objects created so far, which a failed import removes.
 #[derive(Debug, Default)]
-struct Made {
+struct CreatedObjects {
     instance: Option<String>,
-    /// Whether that is protected from being deleted.
+    /// Whether the instance is protected from deletion.
     is_protected: bool,
-    /// With the member that has them.
+    /// Each volume with a client that targets its member.
     volumes: Vec<(Client, Path)>,
 }
 
-/// What Ctrl-C does.
+/// How Ctrl-C is handled at the current stage of the import.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Interrupt {
-    /// It ends the import. The server drops a disk that is not complete.
-    Ends,
-    /// It has to wait: the server has a whole disk, and will make something of it.
-    Waits,
-    /// It was pressed meanwhile.
-    Waited,
+    /// Ctrl-C aborts the import at once. The server discards an incomplete disk.
+    Abort,
+    /// Ctrl-C is deferred: the server has a whole disk, and will create an instance or volume from it.
+    Defer,
+    /// Ctrl-C was pressed while it was deferred.
+    Pending,
 }
 
 pub(crate) async fn import(context: &Context, args: ImportVm) -> Result<()> {
     let client = context.client()?.at(args.target.as_deref());
-    let mut made = Made::default();
-    let interrupt = Cell::new(Interrupt::Ends);
+    let mut created = CreatedObjects::default();
+    let interrupt = Cell::new(Interrupt::Abort);
     let done = {
-        let mut work = Box::pin(run(context, &client, args, &mut made, &interrupt));
+        let mut work = Box::pin(run(context, &client, args, &mut created, &interrupt));
         tokio::select! {
             done = &mut work => done,
-            ended = terminal::end_is_wanted() => match interrupt.get() {
-                Interrupt::Ends => ended.and_then(|()| bail!(INTERRUPTED)),
-                Interrupt::Waits | Interrupt::Waited => {
-                    interrupt.set(Interrupt::Waited);
+            ended = terminal::termination_signal() => match interrupt.get() {
+                Interrupt::Abort => ended.and_then(|()| bail!(INTERRUPTED)),
+                Interrupt::Defer | Interrupt::Pending => {
+                    interrupt.set(Interrupt::Pending);
                     work.await
                 }
             },
         }
     };
     if done.is_err() {
-        made.remove(context, &client).await;
+        created.remove(context, &client).await;
     }
     done
 }
@@ -136,7 +136,7 @@ async fn run(
     context: &Context,
     client: &Client,
     args: ImportVm,
-    made: &mut Made,
+    created: &mut CreatedObjects,
     interrupt: &Cell<Interrupt>,
 ) -> Result<()> {
     let mut source = Source::read(&args.file, &pairs::plain(&args.disks)?)?;
@@ -153,11 +153,11 @@ async fn run(
         sizes.push(reader.size);
         disks.push(Some(reader));
     }
-    let firmware = look(&mut source.vm, args.firmware, &mut disks).await?;
+    let firmware = detect_boot_settings(&mut source.vm, args.firmware, &mut disks).await?;
     let profiles = if args.profiles.is_empty() { vec!["default".to_owned()] } else { args.profiles };
-    // Only the instance has a target.
+    // `--target` applies only to the creation of the instance.
     let any = client.at(None);
-    let cluster = Cluster { keys: reference::read(&any).await?, devices: devices(&any, &profiles).await? };
+    let cluster = Cluster { keys: reference::read(&any).await?, devices: profile_devices(&any, &profiles).await? };
     let networks = args.networks.iter().map(|text| {
         let (source, network) = text.rsplit_once('=').unwrap_or(("", text.as_str()));
         (source.to_owned(), network.to_owned())
@@ -169,9 +169,9 @@ async fn run(
         networks: networks.collect(),
         bus: args.bus,
     };
-    check(&any, &wanted.networks).await?;
+    check_networks(&any, &wanted.networks).await?;
     let mut warnings = Vec::new();
-    let plan = Plan::new((&source.vm, firmware, &sizes), wanted, &cluster, &mut warnings)?;
+    let plan = Plan::new(&source.vm, firmware, &sizes, wanted, &cluster, &mut warnings)?;
     warnings.iter().for_each(|text| context.warn(text));
     if args.plan {
         if let Some(target) = &args.target {
@@ -180,12 +180,12 @@ async fn run(
         return output::print(&output::yaml(&plan)?);
     }
     verify(source.sums).await?;
-    Box::pin(create(client, args.storage.as_deref(), &plan, disks, made, interrupt)).await?;
+    Box::pin(create(client, args.storage.as_deref(), &plan, disks, created, interrupt)).await?;
     context.say(format!("Created instance {}", plan.name))
 }
 
 /// Detects the VM's unspecified properties from its first disk. Returns its firmware.
-async fn look(vm: &mut Vm, wanted: Option<Firmware>, disks: &mut [Option<Reader>]) -> Result<Firmware> {
+async fn detect_boot_settings(vm: &mut Vm, wanted: Option<Firmware>, disks: &mut [Option<Reader>]) -> Result<Firmware> {
     let disk = disks.first_mut().and_then(Option::as_mut).context("the VM has no disk")?;
     let head = disk.head(boot::HEAD).await?;
     vm.is_windows |= boot::is_windows(&head);
@@ -197,8 +197,8 @@ async fn look(vm: &mut Vm, wanted: Option<Firmware>, disks: &mut [Option<Reader>
     found.context("the first disk is not bootable: if it is, add --firmware uefi or --firmware bios")
 }
 
-/// The devices of several profiles. Those of later ones come first.
-async fn devices(client: &Client, profiles: &[String]) -> Result<Devices> {
+/// Merges the devices of several profiles. Later profiles take precedence.
+async fn profile_devices(client: &Client, profiles: &[String]) -> Result<Devices> {
     let mut devices = Devices::new();
     for name in profiles {
         devices.extend(client.object::<Profile>(name).await?.value.devices);
@@ -206,8 +206,9 @@ async fn devices(client: &Client, profiles: &[String]) -> Result<Devices> {
     Ok(devices)
 }
 
-/// Checks that the chosen networks exist. Members leave out an interface without one, but say so only when they have the disk.
-async fn check(client: &Client, networks: &Map) -> Result<()> {
+/// Checks that the chosen networks exist. The server omits an interface whose network is missing, but reports that only
+/// after the upload.
+async fn check_networks(client: &Client, networks: &Map) -> Result<()> {
     for name in networks.values() {
         let found = client.object::<Network>(name).await.with_context(|| format!("--network {name}"))?;
         ensure!(found.value.managed, "--network {name}: this is an interface of a member, not a network");
@@ -222,9 +223,9 @@ async fn check_target(client: &Client, target: &str) -> Result<()> {
     found.map(drop).with_context(|| format!("--target {target}"))
 }
 
-async fn verify(sums: Vec<Sum>) -> Result<()> {
-    let (bar, feed) = progress::transfer("Checking");
-    let verified = tokio::task::spawn_blocking(move || manifest::verify(&sums, feed)).await;
+async fn verify(sums: Vec<Checksum>) -> Result<()> {
+    let (bar, on_progress) = progress::transfer("Checking");
+    let verified = tokio::task::spawn_blocking(move || manifest::verify(&sums, on_progress)).await;
     bar.finish_and_clear();
     verified?
 }
@@ -235,14 +236,15 @@ async fn create(
     pool: Option<&str>,
     plan: &Plan,
     disks: Vec<Option<Reader>>,
-    made: &mut Made,
+    created: &mut CreatedObjects,
     interrupt: &Cell<Interrupt>,
 ) -> Result<()> {
     let mut disks = disks.into_iter();
     let first = disks.next().flatten().context("the VM has no disk")?;
     Box::pin(send(client, Path::of("instances"), pool, plan.index(), first, interrupt)).await?;
-    (made.instance, made.is_protected) = (Some(plan.name.clone()), plan.is_protected());
-    go_on(interrupt)?;
+    created.instance = Some(plan.name.clone());
+    created.is_protected = plan.is_protected();
+    check_interrupt(interrupt)?;
     if plan.volumes.is_empty() {
         return Ok(());
     }
@@ -250,18 +252,18 @@ async fn create(
     let instance = client.instance(&plan.name).await?.value;
     let root = instance.expanded_devices.values().find(|device| device.get("path").is_some_and(|path| path == "/"));
     let pool = root.and_then(|root| root.get("pool")).context("the new instance has no root disk")?;
-    // With a single member, there is no name to choose one by.
+    // A single member reports the location `none`, which is not a valid target.
     let owner = client.at(Some(instance.location.as_str()).filter(|owner| *owner != "none"));
     let mut attached = Devices::new();
     for (volume, disk) in plan.volumes.iter().zip(disks) {
         if let Some(disk) = disk {
             Box::pin(send(&owner, Path::volumes(pool), None, volume.index(), disk, interrupt)).await?;
         } else {
-            interrupt.set(Interrupt::Waits);
+            interrupt.set(Interrupt::Defer);
             owner.create_volume(pool, &volume.empty()).await?;
         }
-        made.volumes.push((owner.clone(), Path::volumes(pool).segment(&volume.volume)));
-        go_on(interrupt)?;
+        created.volumes.push((owner.clone(), Path::volumes(pool).segment(&volume.volume)));
+        check_interrupt(interrupt)?;
         attached.insert(volume.device.clone(), volume.disk(pool));
     }
     let attach = |devices: &mut Devices| {
@@ -271,9 +273,9 @@ async fn create(
     Box::pin(device::change(&client, Owner::Instance, &plan.name, attach)).await
 }
 
-/// After a disk: ends the import if that was wanted meanwhile.
-fn go_on(interrupt: &Cell<Interrupt>) -> Result<()> {
-    ensure!(interrupt.replace(Interrupt::Ends) != Interrupt::Waited, INTERRUPTED);
+/// Called after each disk: fails if Ctrl-C was pressed while it was deferred.
+fn check_interrupt(interrupt: &Cell<Interrupt>) -> Result<()> {
+    ensure!(interrupt.replace(Interrupt::Abort) != Interrupt::Pending, INTERRUPTED);
     Ok(())
 }
 
@@ -287,20 +289,20 @@ async fn send(
     interrupt: &Cell<Interrupt>,
 ) -> Result<()> {
     let runs = disk.runs().await?;
-    let (out, file) = tokio::io::duplex(BUFFER);
-    let (bar, mut feed) = progress::transfer(&format!("Importing {}", index.name));
+    let (out, file) = tokio::io::duplex(BUFFER_SIZE);
+    let (bar, mut on_progress) = progress::transfer(&format!("Importing {}", index.name));
     let write = async {
-        match write(out, &index, &mut disk, &runs, &mut feed).await {
-            // The server has answered already, and says why.
-            Err(error) if is_unread(&error) => {}
+        match write(out, &index, &mut disk, &runs, &mut on_progress).await {
+            // The server has closed the upload, and its response has the reason.
+            Err(error) if is_broken_pipe(&error) => {}
             written => written?,
         }
-        interrupt.set(Interrupt::Waits);
+        interrupt.set(Interrupt::Defer);
         anyhow::Ok(())
     };
     let upload = async {
         let file = Content::Reader(Box::new(file));
-        let sent = client.upload_backup(to, file, (None, pool), Box::new(|_, _| {})).await;
+        let sent = client.upload_backup(to, file, None, pool, Box::new(|_, _| {})).await;
         sent.map_err(anyhow::Error::from)
     };
     let sent = try_join(write, Box::pin(upload)).await;
@@ -318,19 +320,19 @@ async fn write(
     index: &Index,
     disk: &mut Reader,
     runs: &Runs,
-    feed: &mut basalt_client::Progress,
+    on_progress: &mut basalt_client::Progress,
 ) -> Result<()> {
-    out.write_all(&pack::before(index, runs)?).await?;
-    disk.copy(runs, &mut out, feed).await?;
-    Ok(out.write_all(&pack::after(runs)).await?)
+    out.write_all(&pack::archive_prefix(index, runs)?).await?;
+    disk.copy(runs, &mut out, on_progress).await?;
+    Ok(out.write_all(&pack::archive_suffix(runs)).await?)
 }
 
-fn is_unread(error: &anyhow::Error) -> bool {
+fn is_broken_pipe(error: &anyhow::Error) -> bool {
     error.downcast_ref::<io::Error>().is_some_and(|error| error.kind() == io::ErrorKind::BrokenPipe)
 }
 
-impl Made {
-    /// Removes everything again. What stays is in a warning.
+impl CreatedObjects {
+    /// Deletes the created objects, and warns about each one that cannot be deleted.
     async fn remove(self, context: &Context, client: &Client) {
         let client = client.at(None);
         if let Some(name) = self.instance {

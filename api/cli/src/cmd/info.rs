@@ -15,13 +15,13 @@ use crate::cmd::{state, warning};
 use crate::context::Context;
 use crate::output;
 
-/// Key of snapshots that were taken while nothing was half written.
+/// Key that marks snapshots that were taken while the guest's file systems were frozen.
 const QUIESCED: &str = "volatile.quiesced";
 /// Status of a warning whose cause is gone.
 const RESOLVED: &str = "resolved";
 /// Type of warnings about instances that have failed.
 const FAILURE: &str = "Instance failure";
-/// How the message of such a warning ends if a running instance gets a change later. That is not why it is down.
+/// Text in a failure warning about a change that is deferred to the next start. Such a warning does not explain a stop.
 const NEXT_START: &str = "at its next start";
 
 #[derive(Debug, Args)]
@@ -47,11 +47,11 @@ pub(crate) async fn info(context: &Context, args: Info) -> Result<()> {
         }
         return output::print(&output::yaml(&client.server().await?.value)?);
     };
-    let instance = client.instance_full(name).await.map_err(state::named(name))?;
+    let instance = client.instance_full(name).await.map_err(state::name_if_not_found(name))?;
     output::print(&describe(&instance)?)?;
     if instance.instance.status_code == state::ERROR
         && let Ok(owner) = client.member(&instance.instance.location).await
-        && let Some(why) = absence(&owner.value)
+        && let Some(why) = offline_warning(&owner.value)
     {
         output::print(&format!("\nWarning: {why}\n"))?;
     }
@@ -72,7 +72,7 @@ pub(crate) async fn info(context: &Context, args: Info) -> Result<()> {
 }
 
 /// Reports that the owner of an instance is offline, and since when.
-fn absence(owner: &Member) -> Option<String> {
+fn offline_warning(owner: &Member) -> Option<String> {
     let Member { server_name, status, message, .. } = owner;
     (status == "Offline").then(|| format!("Member {server_name} is offline, and its instances may be down: {message}"))
 }
@@ -80,19 +80,20 @@ fn absence(owner: &Member) -> Option<String> {
 /// Warnings that concern the instance; none for clients that are not allowed to read warnings.
 async fn warnings(client: &Client, full: &Full) -> Vec<Warning> {
     let all = warning::all(client).await.unwrap_or_default();
-    all.into_iter().filter(|warning| concerns(warning, &full.instance)).collect()
+    all.into_iter().filter(|warning| is_relevant(warning, &full.instance)).collect()
 }
 
-/// Whether a warning about an instance is unresolved, or may say why that is down: a move resolves it, too.
-fn concerns(warning: &Warning, instance: &Instance) -> bool {
+/// Whether to show a warning for the instance: it is unresolved, or a move resolved it but it may explain why the
+/// instance is stopped.
+fn is_relevant(warning: &Warning, instance: &Instance) -> bool {
     let path = format!("/1.0/instances/{}", instance.name);
     let is_about = warning.entity_url.split('?').next() == Some(&path) && warning.project == instance.project;
-    let is_left_behind = instance.status_code == state::STOPPED
+    let may_explain_stop = instance.status_code == state::STOPPED
         && warning.kind == FAILURE
         && !warning.last_message.contains(NEXT_START)
         && warning.location != instance.location
         && warning.last_seen_at > instance.last_used_at;
-    is_about && (warning.status != RESOLVED || is_left_behind)
+    is_about && (warning.status != RESOLVED || may_explain_stop)
 }
 
 fn describe(full: &Full) -> Result<String> {
@@ -106,7 +107,7 @@ fn describe(full: &Full) -> Result<String> {
     line("Description", &instance.description)?;
     line("Status", &instance.status.to_uppercase())?;
     line("Type", &instance.kind)?;
-    let engine = instance.expanded_config.get("vm.engine").filter(|_| instance.kind == "virtual-machine");
+    let engine = if instance.kind == "virtual-machine" { instance.expanded_config.get("vm.engine") } else { None };
     line("Configured engine", engine.map_or("", String::as_str))?;
     line("Architecture", &instance.architecture)?;
     line("Location", &instance.location)?;
@@ -159,12 +160,12 @@ fn describe(full: &Full) -> Result<String> {
         writeln!(text, "\nSnapshots:")?;
         for snapshot in &full.snapshots {
             let is_quiesced = snapshot.config.get(QUIESCED).is_some_and(|value| value == "true");
-            let holds = match (snapshot.stateful, is_quiesced) {
+            let details = match (snapshot.stateful, is_quiesced) {
                 (true, _) => ", with memory",
                 (false, true) => ", file systems were frozen",
                 (false, false) => "",
             };
-            writeln!(text, "  {} ({}{holds})", snapshot.name, output::time(&snapshot.created_at))?;
+            writeln!(text, "  {} ({}{details})", snapshot.name, output::time(&snapshot.created_at))?;
         }
     }
     Ok(text)
@@ -200,14 +201,14 @@ mod tests {
             last_seen_at: failed,
             ..Warning::default()
         };
-        assert!(concerns(&warning, &moved));
+        assert!(is_relevant(&warning, &moved));
         let waits = "could not apply limits.cpu: the machine gets 2 CPUs at its next start".to_owned();
-        assert!(!concerns(&Warning { last_message: waits, ..warning.clone() }, &moved), "it was stopped");
+        assert!(!is_relevant(&Warning { last_message: waits, ..warning.clone() }, &moved), "it was stopped");
         let stayed = Warning { location: "node2".into(), ..warning.clone() };
-        assert!(!concerns(&stayed, &moved), "it is solved");
-        assert!(concerns(&Warning { status: "new".into(), ..stayed }, &moved));
+        assert!(!is_relevant(&stayed, &moved), "it is solved");
+        assert!(is_relevant(&Warning { status: "new".into(), ..stayed }, &moved));
         let started = Instance { last_used_at: "2026-01-01T12:00:00Z".into(), ..moved.clone() };
-        assert!(!concerns(&warning, &started) && !concerns(&warning, &Instance { name: "v2".into(), ..moved }));
+        assert!(!is_relevant(&warning, &started) && !is_relevant(&warning, &Instance { name: "v2".into(), ..moved }));
     }
 
     #[test]
@@ -218,8 +219,8 @@ mod tests {
             message: "No heartbeat since noon".into(),
             ..Member::default()
         };
-        assert_eq!(absence(&owner("Online")), None);
-        let reported = absence(&owner("Offline")).unwrap();
+        assert_eq!(offline_warning(&owner("Online")), None);
+        let reported = offline_warning(&owner("Offline")).unwrap();
         assert!(
             reported.starts_with("Member node3 is offline") && reported.ends_with(": No heartbeat since noon"),
             "{reported}"

@@ -23,12 +23,12 @@ use clap::Args;
 
 use crate::context::Context;
 use crate::{edit, output};
-use plan::{Begin, OwnedNetwork, Plan, Resources, Volume};
+use plan::{Membership, OwnedNetwork, Plan, Resources, Volume};
 
 /// Time limit until a new cluster responds.
-const SETTLE: Duration = Duration::from_secs(30);
+const STARTUP_TIMEOUT: Duration = Duration::from_secs(30);
 /// Time limit for the creation of a pool or network.
-const CREATE: Duration = Duration::from_secs(180);
+const CREATE_TIMEOUT: Duration = Duration::from_secs(180);
 
 #[derive(Debug, Args)]
 pub(crate) struct Init {
@@ -70,7 +70,7 @@ pub(crate) async fn init(context: &Context, args: Init) -> Result<()> {
         preseed::Preseed::read(&read(path)?)?.into_plan(&client).await?
     } else if let Some(token) = &args.join {
         join_plan(token, args.address.as_deref())?
-    } else if args.auto || given(&args) {
+    } else if args.auto || has_settings(&args) {
         auto_plan(&client, &args).await?
     } else if io::stdin().is_terminal() {
         ask::plan(&client).await?
@@ -81,7 +81,7 @@ pub(crate) async fn init(context: &Context, args: Init) -> Result<()> {
     context.say("Run `basalt web` to log in to the web console")
 }
 
-fn given(args: &Init) -> bool {
+fn has_settings(args: &Init) -> bool {
     let options = [&args.name, &args.address, &args.storage_driver, &args.storage_size, &args.storage_source];
     options.iter().any(|option| option.is_some()) || args.network_address.is_some()
 }
@@ -96,14 +96,14 @@ fn read(path: &std::path::Path) -> Result<String> {
 /// The plan for joining with a token.
 pub(crate) fn join_plan(token: &str, address: Option<&str>) -> Result<Plan> {
     let token = JoinToken::decode(token)?;
-    let address = address.map_or_else(|| address::towards(&token.addresses), address::complete);
-    Ok(Plan { begin: Begin::Join { token, address }, resources: Resources::default() })
+    let address = address.map_or_else(|| address::towards(&token.addresses), address::with_default_port);
+    Ok(Plan { begin: Membership::Join { token, address }, resources: Resources::default() })
 }
 
 async fn auto_plan(client: &Client, args: &Init) -> Result<Plan> {
     let name = args.name.clone().map_or_else(plan::host_name, Ok)?;
     let address = match &args.address {
-        Some(address) => address::complete(address),
+        Some(address) => address::with_default_port(address),
         None => address::of_this_host(client).await?,
     };
     let driver = match &args.storage_driver {
@@ -126,34 +126,34 @@ async fn auto_plan(client: &Client, args: &Init) -> Result<Plan> {
         profiles: vec![profile],
         ..Resources::default()
     };
-    Ok(Plan { begin: Begin::Bootstrap { name, address }, resources })
+    Ok(Plan { begin: Membership::Bootstrap { name, address }, resources })
 }
 
 /// Executes the steps of the plan that are not complete yet.
 pub(crate) async fn execute(context: &Context, client: &Client, plan: Plan) -> Result<()> {
     let initialised = is_initialised(client).await?;
     match (&plan.begin, initialised) {
-        (Begin::Join { .. }, true) => bail!("this host is already part of a cluster: see `basalt cluster list`"),
-        (Begin::Join { token, address }, false) => {
+        (Membership::Join { .. }, true) => bail!("this host is already part of a cluster: see `basalt cluster list`"),
+        (Membership::Join { token, address }, false) => {
             let operation = client.join(token, address).await?;
             let name = &token.server_name;
             context.follow(client, &operation, &format!("Joining as {name}")).await?;
-            settle(context, client).await?;
+            wait_for_cluster(context, client).await?;
             context.say(format!("Joined the cluster as {name}, API at https://{address}"))?;
         }
-        (Begin::Bootstrap { name, address }, false) => {
+        (Membership::Bootstrap { name, address }, false) => {
             let operation = client.bootstrap(name, address).await?;
             context.follow(client, &operation, "Creating the cluster").await?;
-            settle(context, client).await?;
+            wait_for_cluster(context, client).await?;
             context.say(format!("Created a cluster with the member {name}, API at https://{address}"))?;
         }
-        (Begin::Bootstrap { .. }, true) => {
+        (Membership::Bootstrap { .. }, true) => {
             if !context.is_quiet() {
                 output::note("This host is already part of a cluster; adding missing resources.");
             }
         }
     }
-    provide(context, client, plan.resources).await
+    create_resources(context, client, plan.resources).await
 }
 
 /// Whether this host is part of a cluster.
@@ -166,7 +166,7 @@ pub(crate) async fn is_initialised(client: &Client) -> Result<bool> {
 }
 
 /// Waits until the cluster responds.
-async fn settle(context: &Context, client: &Client) -> Result<()> {
+async fn wait_for_cluster(context: &Context, client: &Client) -> Result<()> {
     let ready = async {
         loop {
             match client.list::<Pool>().await {
@@ -175,19 +175,21 @@ async fn settle(context: &Context, client: &Client) -> Result<()> {
             }
         }
     };
-    tokio::time::timeout(SETTLE, ready).await.context("the cluster was created but is not responding yet")??;
+    tokio::time::timeout(STARTUP_TIMEOUT, ready)
+        .await
+        .context("the cluster was created but is not responding yet")??;
     // A new member marks its answers as stale until it has caught up.
     context.clear_warnings();
     Ok(())
 }
 
-async fn provide(context: &Context, client: &Client, wanted: Resources) -> Result<()> {
+async fn create_resources(context: &Context, client: &Client, wanted: Resources) -> Result<()> {
     if !wanted.config.is_empty() {
-        let now = client.server().await?;
-        let mut config = now.value.config;
+        let current = client.server().await?;
+        let mut config = current.value.config;
         config.extend(wanted.config);
         let config = config.into_iter().map(|(key, value)| (key, value.into())).collect();
-        client.replace_server(&server::Put { config }, now.etag.as_deref()).await?;
+        client.replace_server(&server::Put { config }, current.etag.as_deref()).await?;
     }
     for project in wanted.projects {
         let replace =
@@ -195,38 +197,40 @@ async fn provide(context: &Context, client: &Client, wanted: Resources) -> Resul
         ensure::<Project>(client, "project", &project.name.clone(), &project, Some(replace)).await?;
     }
     for pool in wanted.pools {
-        let made = ensure::<Pool>(client, "storage pool", &pool.name, &pool, None).await?;
-        ready(&format!("storage pool {}", pool.name), async || {
-            let now = client.object::<Pool>(&pool.name).await?.value;
-            let why = if now.status == "Errored" { why_unavailable(client, &pool.name).await } else { String::new() };
-            Ok((now.status, why))
+        let created = ensure::<Pool>(client, "storage pool", &pool.name, &pool, None).await?;
+        wait_until_created(&format!("storage pool {}", pool.name), async || {
+            let current = client.object::<Pool>(&pool.name).await?.value;
+            let why =
+                if current.status == "Errored" { why_unavailable(client, &pool.name).await } else { String::new() };
+            Ok((current.status, why))
         })
         .await?;
-        if made {
+        if created {
             context.say(format!("Created storage pool {} ({})", pool.name, pool.driver))?;
         } else {
-            let now = client.object::<Pool>(&pool.name).await?.value.driver;
-            let other = !pool.driver.is_empty() && pool.driver != now;
-            keeps(context, &format!("storage pool {}", pool.name), other.then_some("driver"));
+            let current = client.object::<Pool>(&pool.name).await?.value.driver;
+            let other = !pool.driver.is_empty() && pool.driver != current;
+            warn_about_kept_values(context, &format!("storage pool {}", pool.name), other.then_some("driver"));
         }
     }
     for OwnedNetwork { project, network } in wanted.networks {
         let client = &project.map_or_else(|| client.clone(), |project| client.in_project(Some(&project)));
-        let made = ensure::<Network>(client, "network", &network.name, &network, None).await?;
-        ready(&format!("network {}", network.name), async || {
+        let created = ensure::<Network>(client, "network", &network.name, &network, None).await?;
+        wait_until_created(&format!("network {}", network.name), async || {
             Ok((client.object::<Network>(&network.name).await?.value.status, String::new()))
         })
         .await?;
-        if made {
+        if created {
             context.say(format!("Created network {}", network.name))?;
         } else {
-            let now = client.object::<Network>(&network.name).await?.value.config;
-            // The cluster replaces `auto` by what it chooses.
-            let set = others(&network.config, &now).filter(|(_, value)| !matches!(value.as_str(), "" | "auto"));
-            keeps(context, &format!("network {}", network.name), set.map(|(key, _)| key));
+            let current = client.object::<Network>(&network.name).await?.value.config;
+            // The cluster replaces `auto` with the value that it chooses, so that is no difference.
+            let set =
+                differences(&network.config, &current).filter(|(_, value)| !matches!(value.as_str(), "" | "auto"));
+            warn_about_kept_values(context, &format!("network {}", network.name), set.map(|(key, _)| key));
         }
     }
-    // Profiles may attach them.
+    // Volumes come before the profiles, which may attach them.
     for volume in wanted.volumes {
         ensure_volume(context, client, volume).await?;
     }
@@ -260,8 +264,8 @@ async fn ensure_volume(context: &Context, client: &Client, wanted: Volume) -> Re
     let client = in_project(client, &project);
     let what = format!("storage volume {pool}/{name}");
     match client.get::<volume::Volume>(Path::volumes(&pool).segment(&name)).await {
-        Ok(now) => {
-            keeps(context, &what, others(&config, &now.config).map(|(key, _)| key));
+        Ok(current) => {
+            warn_about_kept_values(context, &what, differences(&config, &current.config).map(|(key, _)| key));
             Ok(())
         }
         Err(error) if error.is_not_found() => {
@@ -273,17 +277,17 @@ async fn ensure_volume(context: &Context, client: &Client, wanted: Volume) -> Re
     }
 }
 
-/// Returns what is wanted, but different or missing now.
-fn others<'a, V: PartialEq>(
+/// Returns the entries of `wanted` that are different or missing in `current`.
+fn differences<'a, V: PartialEq>(
     wanted: &'a BTreeMap<String, V>,
-    now: &BTreeMap<String, V>,
+    current: &BTreeMap<String, V>,
 ) -> impl Iterator<Item = (&'a str, &'a V)> {
-    let differs = move |(name, value): &(&String, &V)| now.get(*name) != Some(*value);
+    let differs = move |(name, value): &(&String, &V)| current.get(*name) != Some(*value);
     wanted.iter().filter(differs).map(|(name, value)| (name.as_str(), value))
 }
 
 /// Warns that an object already exists, and keeps its own values of `names`.
-fn keeps<'a>(context: &Context, what: &str, names: impl IntoIterator<Item = &'a str>) {
+fn warn_about_kept_values<'a>(context: &Context, what: &str, names: impl IntoIterator<Item = &'a str>) {
     let names: Vec<&str> = names.into_iter().collect();
     if !names.is_empty() {
         context.warn(&format!("{what} already exists and keeps its own {}", names.join(", ")));
@@ -299,24 +303,24 @@ async fn why_unavailable(client: &Client, pool: &str) -> String {
     }
 }
 
-/// Waits until all members have created an object. `look` returns its status, and the reason if that is a failure.
-async fn ready(what: &str, look: impl AsyncFn() -> Result<(String, String)>) -> Result<()> {
+/// Waits until all members have created an object. `read_status` returns its status, and the reason for a failure.
+async fn wait_until_created(what: &str, read_status: impl AsyncFn() -> Result<(String, String)>) -> Result<()> {
     let settled = async {
         loop {
-            match look().await? {
+            match read_status().await? {
                 (status, _) if status == "Pending" => tokio::time::sleep(Duration::from_millis(100)).await,
                 (status, why) if status == "Errored" => bail!("{what} is not available: {why}"),
                 _ => return Ok(()),
             }
         }
     };
-    let late = || {
+    let timeout_message = || {
         format!(
             "{what} is not ready after {} s: check `basalt storage list` and `basalt network list`",
-            CREATE.as_secs()
+            CREATE_TIMEOUT.as_secs()
         )
     };
-    tokio::time::timeout(CREATE, settled).await.with_context(late)?
+    tokio::time::timeout(CREATE_TIMEOUT, settled).await.with_context(timeout_message)?
 }
 
 /// Creates an object, or updates an existing one with `replace`. Returns whether it was created.
@@ -327,37 +331,38 @@ async fn ensure<T: Object>(
     wanted: &T::Create,
     replace: Option<T::Replace>,
 ) -> Result<bool> {
-    let doing = || format!("{what} {name}");
+    let activity = || format!("{what} {name}");
     match client.object::<T>(name).await {
-        Ok(now) => {
+        Ok(current) => {
             if let Some(replace) = replace {
-                client.replace_object::<T>(name, &replace, now.etag.as_deref()).await.with_context(doing)?;
+                client.replace_object::<T>(name, &replace, current.etag.as_deref()).await.with_context(activity)?;
             }
             Ok(false)
         }
         Err(error) if error.is_not_found() => {
-            client.create::<T>(wanted).await.with_context(doing)?;
+            client.create::<T>(wanted).await.with_context(activity)?;
             Ok(true)
         }
-        Err(error) => Err(error).with_context(doing),
+        Err(error) => Err(error).with_context(activity),
     }
 }
 
 /// Creates a profile, or adds missing keys and devices to an existing one, such as the built-in default profile.
 async fn ensure_profile(context: &Context, client: &Client, wanted: Profile) -> Result<()> {
-    let doing = || format!("profile {}", wanted.name);
-    let mut now = match client.object::<Profile>(&wanted.name).await {
-        Ok(now) => now,
-        Err(error) if error.is_not_found() => return client.create::<Profile>(&wanted).await.with_context(doing),
-        Err(error) => return Err(error).with_context(doing),
+    let activity = || format!("profile {}", wanted.name);
+    let mut current = match client.object::<Profile>(&wanted.name).await {
+        Ok(current) => current,
+        Err(error) if error.is_not_found() => return client.create::<Profile>(&wanted).await.with_context(activity),
+        Err(error) => return Err(error).with_context(activity),
     };
     let mut devices = wanted.devices.clone();
-    devices.append(&mut now.value.devices);
+    devices.append(&mut current.value.devices);
     let mut config = wanted.config.clone();
-    config.append(&mut now.value.config);
-    let keys = others(&wanted.config, &config);
-    let names = others(&wanted.devices, &devices);
-    keeps(context, &doing(), keys.map(|(key, _)| key).chain(names.map(|(name, _)| name)));
-    let put = profile::Put { description: Some(now.value.description), config: Some(config), devices: Some(devices) };
-    client.replace_object::<Profile>(&wanted.name, &put, now.etag.as_deref()).await.with_context(doing)
+    config.append(&mut current.value.config);
+    let keys = differences(&wanted.config, &config);
+    let names = differences(&wanted.devices, &devices);
+    warn_about_kept_values(context, &activity(), keys.map(|(key, _)| key).chain(names.map(|(name, _)| name)));
+    let put =
+        profile::Put { description: Some(current.value.description), config: Some(config), devices: Some(devices) };
+    client.replace_object::<Profile>(&wanted.name, &put, current.etag.as_deref()).await.with_context(activity)
 }

@@ -12,7 +12,7 @@ use crate::table::Table;
 use filter::Filter;
 
 /// The location of instances when there is a single member.
-const NOWHERE: &str = "none";
+const NO_LOCATION: &str = "none";
 
 #[derive(Debug, Args)]
 pub(crate) struct List {
@@ -38,9 +38,10 @@ pub(crate) async fn list(context: &Context, args: &List) -> Result<()> {
     let mut instances = context.client()?.instances(None, args.all_projects).await?;
     instances.retain(|instance| filters.iter().all(|filter| filter.matches(instance)));
     instances.sort_by(|a, b| (&a.instance.project, &a.instance.name).cmp(&(&b.instance.project, &b.instance.name)));
-    let located = instances.iter().any(|i| !i.instance.location.is_empty() && i.instance.location != NOWHERE);
-    let usual = format!("{}ns46tS{}", if args.all_projects { "e" } else { "" }, if located { "L" } else { "" });
-    let columns = column::parse(args.columns.as_deref().unwrap_or(&usual))?;
+    let has_locations = instances.iter().any(|i| !i.instance.location.is_empty() && i.instance.location != NO_LOCATION);
+    let default_columns =
+        format!("{}ns46tS{}", if args.all_projects { "e" } else { "" }, if has_locations { "L" } else { "" });
+    let columns = column::parse(args.columns.as_deref().unwrap_or(&default_columns))?;
     args.output.list(&instances, || {
         let mut table = Table::new(columns.iter().map(|column| column.heading.clone()));
         for instance in &instances {

@@ -80,13 +80,13 @@ async fn by_address(context: &Context, args: &Login) -> Result<(String, Remote)>
     let same = |(name, remote): &(&String, &Remote)| {
         remote.address == address && args.name.as_ref().is_none_or(|wanted| wanted == *name)
     };
-    // With its pinned certificate, whatever the server has just presented.
+    // An existing remote keeps its pinned certificate, even if the server has just presented another one.
     if let Some((name, remote)) = remotes.remotes.iter().find(same) {
         return Ok((name.clone(), remote.clone()));
     }
     let host = address.trim_start_matches("https://").rsplit_once(':').map(|(host, _)| host).unwrap_or_default();
     let name = args.name.clone().unwrap_or_else(|| host.trim_matches(['[', ']']).replace(':', "-"));
-    ensure!(!remotes.know(&name), "remote {name:?} already exists: choose another name with --name");
+    ensure!(!remotes.contains(&name), "remote {name:?} already exists: choose another name with --name");
     if !args.accept_certificate {
         super::remote::confirm(target, &fingerprint)?;
     }

@@ -1,5 +1,5 @@
-//! `basalt config metadata` and `basalt config template`: what an instance has from its image, with the templates from
-//! which files of the guest are generated.
+//! `basalt config metadata` and `basalt config template`: the image metadata of an instance, and the templates from
+//! which files in the guest are generated.
 
 use std::collections::BTreeMap;
 use std::io::{self, IsTerminal, Read};
@@ -37,7 +37,7 @@ pub(crate) enum TemplateCommand {
     Delete { instance: String, name: String },
 }
 
-/// The metadata as people write it: values of properties are text, also where they look like numbers.
+/// The editable form of the metadata. Property values are strings, even if they look like numbers.
 #[derive(Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
 struct Metadata {
@@ -72,9 +72,9 @@ pub(super) async fn run(context: &Context, command: Command) -> Result<()> {
             output::print(&output::yaml(&client.get::<Metadata>(metadata(&instance)).await?)?)
         }
         Command::Edit { instance } => {
-            let now = client.get_tagged::<Metadata>(metadata(&instance)).await?;
-            let wanted: Metadata = edit::edit(&now.value, &now.value, context.editor.as_deref())?;
-            Ok(client.replace(metadata(&instance), &wanted, now.etag.as_deref()).await?)
+            let current = client.get_tagged::<Metadata>(metadata(&instance)).await?;
+            let wanted: Metadata = edit::edit(&current.value, &current.value, context.editor.as_deref())?;
+            Ok(client.replace(metadata(&instance), &wanted, current.etag.as_deref()).await?)
         }
     }
 }

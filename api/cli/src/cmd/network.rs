@@ -122,7 +122,7 @@ pub(crate) async fn run(context: &Context, command: Command) -> Result<u8> {
         Command::Show { name } => object::show::<Network>(&client, Network::path(&name)).await,
         Command::Create { name, pairs, kind, description } => {
             let pairs = pairs::map(&pairs)?;
-            let mut wanted: Post = crate::edit::described(&Network::default())?;
+            let mut wanted: Post = crate::edit::read_optional_object(&Network::default())?;
             wanted.name.clone_from(&name);
             wanted.config.extend(pairs);
             wanted.kind = kind.or(Some(wanted.kind).filter(|kind| !kind.is_empty())).unwrap_or_else(|| BRIDGE.into());

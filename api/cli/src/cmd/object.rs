@@ -101,14 +101,14 @@ impl<A: Args> KeyCommand<A> {
 struct Editable {
     description: String,
     config: Map,
-    /// `show` prints it, but an edit does not move an object.
+    /// Accepted because `show` prints it, but an edit cannot move an object.
     #[serde(skip_serializing)]
     location: Option<String>,
 }
 
 impl Editable {
     /// Returns a warning if the user has changed the location in `shown`.
-    fn unmoved(&self, shown: &serde_json::Value) -> Option<String> {
+    fn location_warning(&self, shown: &serde_json::Value) -> Option<String> {
         let present = shown["location"].as_str().unwrap_or("none");
         let wanted = self.location.as_deref().filter(|wanted| !wanted.is_empty() && *wanted != present)?;
         Some(format!("Warning: an edit cannot change the location to {wanted}: it stays {present}"))
@@ -122,16 +122,16 @@ pub(crate) async fn show<T: Keyed>(client: &Client, path: Path) -> Result<()> {
 
 /// Prints the value of a key.
 pub(crate) async fn get<T: Keyed>(client: &Client, path: Path, key: &Key) -> Result<()> {
-    let mut now = client.get::<T>(path).await?;
-    let config = now.config().clone();
-    key.print(&now, &config)
+    let mut current = client.get::<T>(path).await?;
+    let config = current.config().clone();
+    key.print(&current, &config)
 }
 
 /// Sets keys.
 pub(crate) async fn set<T: Keyed>(client: &Client, path: Path, pairs: &Pairs) -> Result<()> {
     let Some(keys) = pairs.keys(client, path.clone()).await? else { return Ok(()) };
-    change::<T>(client, path, |now| {
-        now.config().extend(keys);
+    change::<T>(client, path, |current| {
+        current.config().extend(keys);
         Ok(())
     })
     .await
@@ -142,7 +142,7 @@ pub(crate) async fn unset<T: Keyed>(client: &Client, path: Path, key: &Key) -> R
     if key.unset(client, path.clone()).await? {
         return Ok(());
     }
-    change::<T>(client, path, |now| key.remove(now.config())).await
+    change::<T>(client, path, |current| key.remove(current.config())).await
 }
 
 /// Changes an object.
@@ -152,25 +152,25 @@ pub(crate) async fn change<T: Keyed>(
     change: impl Clone + FnOnce(&mut T) -> Result<()>,
 ) -> Result<()> {
     retried(async || {
-        let mut now = client.get_tagged::<T>(path.clone()).await?;
-        change.clone()(&mut now.value)?;
-        Ok(client.replace(path.clone(), &now.value.into_put(), now.etag.as_deref()).await?)
+        let mut current = client.get_tagged::<T>(path.clone()).await?;
+        change.clone()(&mut current.value)?;
+        Ok(client.replace(path.clone(), &current.value.into_put(), current.etag.as_deref()).await?)
     })
     .await
 }
 
 /// Lets the user edit the description and keys of an object.
 pub(crate) async fn edit<T: Keyed>(client: &Client, path: Path, editor: Option<&str>) -> Result<()> {
-    let mut now = client.get_tagged::<T>(path.clone()).await?;
-    let shown = serde_json::to_value(&now.value)?;
-    let description = now.value.description().clone();
-    let config = now.value.config().clone();
+    let mut current = client.get_tagged::<T>(path.clone()).await?;
+    let shown = serde_json::to_value(&current.value)?;
+    let description = current.value.description().clone();
+    let config = current.value.config().clone();
     let wanted = crate::edit::edit(&Editable { description, config, location: None }, &shown, editor)?;
-    if let Some(warning) = wanted.unmoved(&shown) {
+    if let Some(warning) = wanted.location_warning(&shown) {
         output::note(warning);
     }
     let put = Put { description: Some(wanted.description), config: Some(wanted.config) };
-    Ok(client.replace(path, &put, now.etag.as_deref()).await?)
+    Ok(client.replace(path, &put, current.etag.as_deref()).await?)
 }
 
 #[cfg(test)]
@@ -180,7 +180,7 @@ mod tests {
     #[test]
     fn an_edited_location_is_not_ignored_silently() {
         let shown = serde_json::json!({"description": "", "config": {}, "location": "node1"});
-        let warning = |text: &str| crate::yaml::read::<Editable>(text, &shown).unwrap().unmoved(&shown);
+        let warning = |text: &str| crate::yaml::read::<Editable>(text, &shown).unwrap().location_warning(&shown);
         assert!(warning("config: {}\nlocation: node2").is_some_and(|text| text.ends_with("it stays node1")));
         assert_eq!([warning("config: {}\nlocation: node1"), warning("config: {}")], [None, None]);
     }

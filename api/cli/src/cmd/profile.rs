@@ -70,10 +70,10 @@ pub(crate) async fn run(context: &Context, command: Command) -> Result<()> {
             Ok(client.create::<Profile>(&wanted).await?)
         }
         Command::Edit { name } => {
-            let now = client.object::<Profile>(&name).await?;
-            let shown = object::profile_put(now.value.clone());
-            let wanted = crate::edit::edit(&shown, &now.value, context.editor.as_deref())?;
-            Ok(client.replace_object::<Profile>(&name, &wanted, now.etag.as_deref()).await?)
+            let current = client.object::<Profile>(&name).await?;
+            let shown = object::profile_put(current.value.clone());
+            let wanted = crate::edit::edit(&shown, &current.value, context.editor.as_deref())?;
+            Ok(client.replace_object::<Profile>(&name, &wanted, current.etag.as_deref()).await?)
         }
         Command::Key(command) => command.run::<Profile>(&client, |id| path(&id.name)).await,
         Command::Rename { name, new_name } => Ok(client.rename::<Profile>(&name, &new_name).await?),
@@ -123,7 +123,7 @@ async fn list(client: &Client, output: Output) -> Result<()> {
 }
 
 async fn create(context: &Context, client: &Client, name: String, description: Option<String>) -> Result<()> {
-    let wanted: Put = crate::edit::awaited(&Profile::default())?;
+    let wanted: Put = crate::edit::wait_for_object(&Profile::default())?;
     let profile = Profile {
         name: name.clone(),
         description: description.or(wanted.description).unwrap_or_default(),
@@ -145,9 +145,9 @@ async fn assign(
     change: impl Clone + FnOnce(&mut Vec<String>) -> Result<()>,
 ) -> Result<()> {
     retried(async || {
-        let mut now = client.instance(instance).await.map_err(state::named(instance))?;
-        change.clone()(&mut now.value.profiles)?;
-        Ok(client.replace_instance(instance, &put_instance::put(now.value), now.etag.as_deref()).await?)
+        let mut current = client.instance(instance).await.map_err(state::name_if_not_found(instance))?;
+        change.clone()(&mut current.value.profiles)?;
+        Ok(client.replace_instance(instance, &put_instance::put(current.value), current.etag.as_deref()).await?)
     })
     .await
 }

@@ -65,7 +65,7 @@ pub(crate) async fn run(context: &Context, command: Command) -> Result<()> {
         Command::Info { name, output } => info(&client, &name, output).await,
         Command::Create { name, description, config } => {
             let pairs = pairs::map(&config)?;
-            let mut wanted = Project { name: name.clone(), ..crate::edit::described(&Project::default())? };
+            let mut wanted = Project { name: name.clone(), ..crate::edit::read_optional_object(&Project::default())? };
             wanted.config.extend(pairs);
             if !description.is_empty() {
                 wanted.description = description;
@@ -80,7 +80,7 @@ pub(crate) async fn run(context: &Context, command: Command) -> Result<()> {
         Command::Rename { name, new_name } => Ok(client.rename::<Project>(&name, &new_name).await?),
         Command::Delete { name, force: false } => {
             client.delete::<Project>(&name).await?;
-            forget(context, &name)?;
+            reset_default_project(context, &name)?;
             context.say(format!("Deleted project {name}"))
         }
         Command::Delete { name, force: true } => {
@@ -90,7 +90,7 @@ pub(crate) async fn run(context: &Context, command: Command) -> Result<()> {
             }
             let path = Path::of("projects").segment(&name).with("force", "1");
             client.apply(Method::DELETE, path, None::<&()>).await?;
-            forget(context, &name)?;
+            reset_default_project(context, &name)?;
             context.say(format!("Deleted project {name}"))
         }
         Command::Switch { name } => switch(context, &client, &name).await,
@@ -131,12 +131,12 @@ async fn info(client: &Client, name: &str, output: Output) -> Result<()> {
 async fn switch(context: &Context, client: &Client, name: &str) -> Result<()> {
     client.object::<Project>(name).await?;
     let mut remotes = context.conf.remotes()?;
-    *chosen(context, &mut remotes) = (name != "default").then(|| name.to_owned());
+    *default_project(context, &mut remotes) = (name != "default").then(|| name.to_owned());
     context.conf.save(&remotes)
 }
 
 /// The default project of the current remote.
-fn chosen<'a>(context: &Context, remotes: &'a mut Remotes) -> &'a mut Option<String> {
+fn default_project<'a>(context: &Context, remotes: &'a mut Remotes) -> &'a mut Option<String> {
     let remote = context.remote_name(remotes);
     match remotes.remotes.get_mut(&remote) {
         Some(known) => &mut known.project,
@@ -144,13 +144,13 @@ fn chosen<'a>(context: &Context, remotes: &'a mut Remotes) -> &'a mut Option<Str
     }
 }
 
-/// Returns to the project `default` if a deleted one was chosen.
-fn forget(context: &Context, name: &str) -> Result<()> {
+/// Resets the default project of the current remote if it is the deleted project `name`.
+fn reset_default_project(context: &Context, name: &str) -> Result<()> {
     let mut remotes = context.conf.remotes()?;
-    let chosen = chosen(context, &mut remotes);
-    if chosen.as_deref() != Some(name) {
+    let default_project = default_project(context, &mut remotes);
+    if default_project.as_deref() != Some(name) {
         return Ok(());
     }
-    *chosen = None;
+    *default_project = None;
     context.conf.save(&remotes)
 }

@@ -10,7 +10,7 @@ use serde_json::Value;
 
 use crate::{output, pairs};
 
-/// Single values that can be changed, of all kinds of objects.
+/// The scalar properties that can be set, for all kinds of objects.
 const WRITABLE: [&str; 5] = ["architecture", "description", "ephemeral", "expires_at", "failure_domain"];
 
 #[derive(Debug, Args)]
@@ -31,7 +31,7 @@ pub(crate) struct Pairs {
 }
 
 impl Key {
-    /// Prints the value that an object, or its configuration, has.
+    /// Prints the configuration key, or with `--property` the field of the object.
     pub(crate) fn print<T: Serialize>(&self, object: &T, config: &Map) -> Result<()> {
         if self.property {
             print(object, &self.key)
@@ -45,7 +45,7 @@ impl Key {
         config.remove(&self.key).map(drop).with_context(|| format!("{} is not set", self.key))
     }
 
-    /// Empties the property of the object at `path`, if this is one. Returns whether it was.
+    /// With `--property`, clears the property of the object at `path` and returns true. Otherwise does nothing.
     pub(crate) async fn unset(&self, client: &Client, path: Path) -> Result<bool> {
         if self.property {
             set(client, path, Map::from([(self.key.clone(), String::new())])).await?;
@@ -55,7 +55,8 @@ impl Key {
 }
 
 impl Pairs {
-    /// The configuration keys to set. If these are properties, sets those of the object at `path`, and returns `None`.
+    /// Returns the configuration keys to set. With `--property`, sets the properties of the object at `path` instead,
+    /// and returns `None`.
     pub(crate) async fn keys(&self, client: &Client, path: Path) -> Result<Option<Map>> {
         let given = pairs::settings(&self.pairs)?;
         if !self.property {
@@ -81,11 +82,12 @@ pub(crate) async fn set(client: &Client, path: Path, wanted: Map) -> Result<()> 
     Ok(client.apply(Method::PATCH, path, Some(&changes(&now, wanted)?)).await?)
 }
 
-/// The changes in the types that the object has.
+/// Converts the new values to the JSON types that these properties have in `now`.
 fn changes(now: &Value, wanted: Map) -> Result<serde_json::Map<String, Value>> {
     let mut changes = serde_json::Map::new();
     for (name, text) in wanted {
-        let value = match now.get(&name).filter(|_| WRITABLE.contains(&name.as_str())) {
+        let current = if WRITABLE.contains(&name.as_str()) { now.get(&name) } else { None };
+        let value = match current {
             None => bail!("{name:?} is not a property that can be set: see `edit`"),
             Some(Value::Bool(_)) => match text.as_str() {
                 "true" => Value::Bool(true),

@@ -47,9 +47,9 @@ pub(crate) async fn publish(context: &Context, args: Publish) -> Result<()> {
         bail!("{} is running: stop it first, or use --force", args.instance);
     }
     let instance = client.instance(&args.instance).await?.value;
-    state::kill_for_now(context, &client, &instance).await?;
+    state::kill_for_restart(context, &client, &instance).await?;
     let published = follow(context, &client, &args, client.publish_image(&wanted).await).await;
-    state::all(vec![published, state::restart_killed(context, &client, &args.instance).await])
+    state::combine_results(vec![published, state::restart_killed(context, &client, &args.instance).await])
 }
 
 async fn request(client: &Client, args: &Publish) -> Result<Post> {

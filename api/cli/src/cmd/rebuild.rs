@@ -29,20 +29,20 @@ pub(crate) async fn rebuild(context: &Context, args: Rebuild) -> Result<()> {
         (false, Some(name)) => (name, Some(args.image)),
         (false, None) => bail!("specify an image and an instance, or use --empty"),
     };
-    // The two arguments are easily swapped.
+    // Look up the instance first and name it in the error, because the two arguments are easily swapped.
     let instance = client.instance(&name).await.with_context(|| name.clone())?.value;
     let source = match &image {
         None => Source { kind: "none".to_owned(), ..Source::default() },
         Some(image) => create::source(context, &client, image, instance.kind == "virtual-machine").await?,
     };
-    if state::runs(instance.status_code) && !args.force {
+    if state::needs_stop(instance.status_code) && !args.force {
         bail!("{name} is running: stop it first, or use --force");
     }
     let wanted = Wanted { source };
     let mut started = client.rebuild_instance(&name, &wanted).await;
     let killed = args.force && state::must_stop(&started, running::REBUILD);
     if killed {
-        state::kill_for_now(context, &client, &instance).await?;
+        state::kill_for_restart(context, &client, &instance).await?;
         started = client.rebuild_instance(&name, &wanted).await;
     }
     let rebuilt = match started {
@@ -50,8 +50,8 @@ pub(crate) async fn rebuild(context: &Context, args: Rebuild) -> Result<()> {
         Err(error) => Err(error.into()),
     };
     match killed {
-        // After a failure too: it then has its old disk.
-        true => state::all(vec![rebuilt, state::restart_killed(context, &client, &name).await]),
+        // Restart even after a failure, which leaves the instance with its old disk.
+        true => state::combine_results(vec![rebuilt, state::restart_killed(context, &client, &name).await]),
         false => rebuilt,
     }
 }

@@ -1,5 +1,5 @@
-//! `basalt recover`: finds volumes that the cluster does not know, and brings them back. Says what it has found, and what
-//! is missing, before it changes anything.
+//! `basalt recover`: finds volumes that the cluster does not know, and imports them. Before any change, it lists the
+//! volumes and their missing dependencies.
 
 use anyhow::{Context as _, Result, bail};
 use basalt_types::recover::{Findings, Pool, Post};

@@ -56,7 +56,7 @@ impl Destination {
         (self.no_profiles || !self.profiles.is_empty()).then(|| self.profiles.clone())
     }
 
-    /// The changed devices with all of their keys: each replaces the one that `source` has.
+    /// Returns the changed devices, completed with their other keys from `source`, since each replaces a whole device.
     fn devices(&self, source: &Instance) -> Result<Devices> {
         let mut devices = pairs::devices(&self.devices)?;
         for (name, keys) in &mut devices {
@@ -67,7 +67,7 @@ impl Destination {
         Ok(devices)
     }
 
-    /// The same with the root disk in the chosen pool, for a copy.
+    /// Like [`Self::devices`], and also puts the root disk in the chosen pool.
     fn devices_of_copy(&self, source: &Instance) -> Result<Devices> {
         let mut devices = self.devices(source)?;
         if let Some(pool) = &self.storage {
@@ -125,18 +125,18 @@ pub(crate) struct Move {
     format: Option<Format>,
 }
 
-/// Whether the names are in different clusters.
-fn is_between(source: &str, name: Option<&str>) -> bool {
+/// Whether either name has a remote prefix, which makes this a copy or move between clusters.
+fn crosses_clusters(source: &str, name: Option<&str>) -> bool {
     split(source).or_else(|| split(name?)).is_some()
 }
 
 pub(crate) async fn copy(context: &Context, args: Copy) -> Result<()> {
-    if is_between(&args.source, args.name.as_deref()) {
+    if crosses_clusters(&args.source, args.name.as_deref()) {
         return Box::pin(between::copy(context, args)).await;
     }
     let here = context.client()?;
     let name = args.source.split('/').next().unwrap_or_default();
-    let source = here.instance_full(name).await.map_err(state::named(name))?.instance;
+    let source = here.instance_full(name).await.map_err(state::name_if_not_found(name))?.instance;
     let devices = args.destination.devices_of_copy(&source)?;
     let wanted = Post {
         name: args.name.unwrap_or_default(),
@@ -163,9 +163,9 @@ pub(crate) async fn copy(context: &Context, args: Copy) -> Result<()> {
     let operation = there.create_instance(&wanted).await?;
     context.follow(&there, &operation, &format!("Copying {}", args.source)).await?;
     let copy = create::instance_name(&operation).unwrap_or(wanted.name);
-    // Whoever copies such an instance may want to keep it. One that is refreshed stays as it is.
-    let unasked = source.ephemeral && !args.ephemeral;
-    if unasked && there.at(None).instance(&copy).await.is_ok_and(|copy| copy.value.ephemeral) {
+    // Warn if the copy has inherited `ephemeral`. Check the copy itself, because a refresh keeps its existing setting.
+    let inherits_ephemeral = source.ephemeral && !args.ephemeral;
+    if inherits_ephemeral && there.at(None).instance(&copy).await.is_ok_and(|copy| copy.value.ephemeral) {
         context.warn(&format!(
             "{copy} is ephemeral, like {name}: it is deleted when it stops. To keep it, run `basalt config set {copy} \
              --property ephemeral=false`"
@@ -175,11 +175,11 @@ pub(crate) async fn copy(context: &Context, args: Copy) -> Result<()> {
 }
 
 pub(crate) async fn relocate(context: &Context, args: Move) -> Result<()> {
-    let is_between = is_between(&args.name, args.new_name.as_deref());
-    if args.plan && (is_between || args.name.contains('/')) {
+    let crosses_clusters = crosses_clusters(&args.name, args.new_name.as_deref());
+    if args.plan && (crosses_clusters || args.name.contains('/')) {
         bail!("--plan applies only to moves within a cluster");
     }
-    if is_between {
+    if crosses_clusters {
         return Box::pin(between::relocate(context, args)).await;
     }
     let destination = &args.destination;
@@ -225,14 +225,14 @@ pub(crate) async fn relocate(context: &Context, args: Move) -> Result<()> {
     let millis = |key: &str| ended.metadata.as_ref()?.get(key)?.as_u64();
     let parts = || Some([millis("shutdown_ms")?, millis("last_copy_ms")?, millis("start_ms")?]);
     match millis("downtime_ms") {
-        Some(down) => context.say(moved(&wanted.name, down, parts(), args.max_downtime)),
+        Some(down) => context.say(downtime_message(&wanted.name, down, parts(), args.max_downtime)),
         None => Ok(()),
     }
 }
 
-/// Says how many milliseconds an instance was `down` while it was moved, and why that can be more than `allowed`. Only
-/// a restart has `parts`.
-fn moved(name: &str, down: u64, parts: Option<[u64; 3]>, allowed: Option<u64>) -> String {
+/// Formats the downtime of a move, with an explanation if it exceeds `allowed`. Times are in milliseconds. `parts` are
+/// the durations of shutdown, last copy and start, if the instance was restarted.
+fn downtime_message(name: &str, down: u64, parts: Option<[u64; 3]>, allowed: Option<u64>) -> String {
     let seconds = |millis| format!("{:.1} s", Duration::from_millis(millis).as_secs_f64());
     let mut reported = format!("Moved {name}, which was down for {}", seconds(down));
     if let Some([shutdown, copy, start]) = parts.map(|parts| parts.map(seconds)) {
@@ -260,15 +260,15 @@ mod tests {
 
     #[test]
     fn the_parts_of_the_downtime_are_printed() {
-        let reported = moved("c2", 2500, Some([2000, 200, 300]), None);
+        let reported = downtime_message("c2", 2500, Some([2000, 200, 300]), None);
         assert!(reported.contains("2.5 s (shutdown 2.0 s, last copy 0.2 s, start 0.3 s)"), "{reported}");
     }
 
     #[test]
     fn a_longer_downtime_than_allowed_is_explained() {
         let short = "Moved c2, which was down for 2.5 s";
-        assert_eq!([None, Some(2500)].map(|allowed| moved("c2", 2500, None, allowed)), [short, short]);
-        let reported = moved("c2", 2500, None, Some(1000));
+        assert_eq!([None, Some(2500)].map(|allowed| downtime_message("c2", 2500, None, allowed)), [short, short]);
+        let reported = downtime_message("c2", 2500, None, Some(1000));
         assert!(reported.starts_with(short) && reported.contains("more than --max-downtime"), "{reported}");
     }
 }

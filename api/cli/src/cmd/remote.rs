@@ -87,7 +87,7 @@ pub(crate) async fn run(context: &Context, command: Command) -> Result<()> {
             };
         }
         Command::Switch { name } => {
-            known(&remotes.remotes, &name)?;
+            check_exists(&remotes.remotes, &name)?;
             if remotes.remotes.get(&name).is_some_and(|remote| remote.protocol.is_some()) {
                 bail!("{name} is an image server, not a cluster");
             }
@@ -116,7 +116,7 @@ pub(crate) async fn run(context: &Context, command: Command) -> Result<()> {
     context.conf.save(&remotes)
 }
 
-fn known(remotes: &std::collections::BTreeMap<String, Remote>, name: &str) -> Result<()> {
+fn check_exists(remotes: &std::collections::BTreeMap<String, Remote>, name: &str) -> Result<()> {
     if name == LOCAL || remotes.contains_key(name) { Ok(()) } else { bail!("there is no remote {name:?}") }
 }
 
@@ -137,7 +137,7 @@ async fn by_token(context: &Context, token: &str) -> Result<Remote> {
 
 /// The project of a new remote, if the client may not use `default` and has only one.
 pub(super) async fn first_project(context: &Context, client: &Client) -> Option<String> {
-    // A token is used up by now, so a failure must not keep the remote from being saved.
+    // The trust token is already consumed, so a failure here must not prevent saving the remote.
     let names: Vec<String> = client.list::<Project>().await.ok()?.into_iter().map(|project| project.name).collect();
     match &names[..] {
         _ if names.iter().any(|name| name == "default") => None,

@@ -26,50 +26,51 @@ pub(crate) enum Mode {
     Relay,
 }
 
-/// The cluster of a name, and the rest of it.
-pub(crate) fn place<'a>(context: &Context, name: &'a str) -> Result<(Client, &'a str)> {
+/// Splits `[REMOTE:]NAME` into a client of that remote and the name.
+pub(crate) fn resolve_remote<'a>(context: &Context, name: &'a str) -> Result<(Client, &'a str)> {
     match split(name) {
         Some((remote, name)) => Ok((context.at_remote(remote).client()?, name)),
         None => Ok((context.client()?, name)),
     }
 }
 
-/// `name` with the remote that the user has `given` for it, if any.
-pub(crate) fn shown(given: Option<&str>, name: &str) -> String {
+/// Returns `name` with the remote prefix of the argument `given`, if that has one.
+pub(crate) fn with_remote_prefix(given: Option<&str>, name: &str) -> String {
     match given.and_then(split) {
         Some((remote, _)) => format!("{remote}:{name}"),
         None => name.to_owned(),
     }
 }
 
-/// Copies something from one cluster `to` another, and shows the progress. `send` starts the operation of the source, with
-/// the waiting target if there is one, and `receive` that of the target, with its mode and the waiting source.
+/// Copies an instance or volume between clusters, and shows the progress. `send` starts the source operation; in push
+/// mode it gets the target's connection details. `receive` starts the target operation, given the transfer mode and, in
+/// pull mode, the source's connection details.
 pub(crate) async fn copy(
     context: &Context,
     from: &Client,
     to: &Client,
     mode: Mode,
-    doing: &str,
+    activity: &str,
     send: impl AsyncFn(Option<Target>) -> basalt_client::Result<Operation>,
     receive: impl AsyncFn(&'static str, Target) -> basalt_client::Result<Operation>,
 ) -> Result<()> {
     let (sent, received) = match mode {
         Mode::Pull => {
             let sent = send(None).await?;
-            let waiting = from.waiting(&sent).await?;
-            let received = first(waiting, async |source| receive("pull", source).await).await;
-            (sent.clone(), or_cancel(from, &sent, received).await?)
+            let waiting = from.migration_targets(&sent).await?;
+            let received = try_addresses(waiting, async |source| receive("pull", source).await).await;
+            (sent.clone(), cancel_on_error(from, &sent, received).await?)
         }
         Mode::Push => {
             let received = receive("push", Target::default()).await?;
-            let waiting = to.waiting(&received).await?;
-            let sent = first(waiting, async |target| send(Some(target)).await).await;
-            (or_cancel(to, &received, sent).await?, received)
+            let waiting = to.migration_targets(&received).await?;
+            let sent = try_addresses(waiting, async |target| send(Some(target)).await).await;
+            (cancel_on_error(to, &received, sent).await?, received)
         }
         Mode::Relay => {
             let sent = send(None).await?;
             let received = receive("push", Target::default()).await;
-            (sent.clone(), or_cancel(from, &sent, received).await?)
+            (sent.clone(), cancel_on_error(from, &sent, received).await?)
         }
     };
     let relayed = async {
@@ -78,12 +79,12 @@ pub(crate) async fn copy(
             Mode::Relay => from.relay(&sent, to, &received).await.map_err(anyhow::Error::from),
         }
     };
-    let over = async { from.wait(&sent).await.map_err(anyhow::Error::from) };
-    tokio::try_join!(context.follow(to, &received, doing), over, relayed).map(drop)
+    let source_finished = async { from.wait(&sent).await.map_err(anyhow::Error::from) };
+    tokio::try_join!(context.follow(to, &received, activity), source_finished, relayed).map(drop)
 }
 
-/// Starts an operation that connects to the first address that can be reached.
-async fn first(
+/// Calls `start` with each address in turn, until one is reachable.
+async fn try_addresses(
     addresses: Vec<Target>,
     start: impl AsyncFn(Target) -> basalt_client::Result<Operation>,
 ) -> basalt_client::Result<Operation> {
@@ -97,14 +98,14 @@ async fn first(
     }
 }
 
-/// Ends the operation of the one side if that of the other could not be started.
-async fn or_cancel(
+/// Cancels the `waiting` operation if the operation on the other cluster could not be started.
+async fn cancel_on_error(
     client: &Client,
     waiting: &Operation,
     started: basalt_client::Result<Operation>,
 ) -> basalt_client::Result<Operation> {
     if started.is_err() {
-        // It would end by itself soon.
+        // A failure is harmless: the operation times out soon.
         let _ = client.cancel_operation(&waiting.id).await;
     }
     started

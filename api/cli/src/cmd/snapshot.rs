@@ -74,7 +74,7 @@ pub(crate) async fn run(context: &Context, command: Command) -> Result<()> {
     let client = context.client()?;
     match command {
         Command::Create { instance, name, expires, no_expiry, reuse, stateful, with_volumes } => {
-            if let Some(old) = name.as_deref().filter(|_| reuse) {
+            if reuse && let Some(old) = name.as_deref() {
                 match client.delete_snapshot(&instance, old).await {
                     Ok(operation) => {
                         context.follow(&client, &operation, &format!("Deleting {instance}/{old}")).await?;
@@ -85,7 +85,8 @@ pub(crate) async fn run(context: &Context, command: Command) -> Result<()> {
             }
             let expires_at = if no_expiry { Some(ZERO_TIME.to_owned()) } else { expires };
             let wanted = SnapshotPost { name: name.unwrap_or_default(), expires_at, stateful, with_volumes };
-            let operation = client.create_snapshot(&instance, &wanted).await.map_err(state::named(&instance))?;
+            let operation =
+                client.create_snapshot(&instance, &wanted).await.map_err(state::name_if_not_found(&instance))?;
             let ended = context.follow(&client, &operation, &format!("Creating a snapshot of {instance}")).await?;
             let url = ended.resources.as_ref().and_then(|r| r.get("instances_snapshots")?.first().cloned());
             match url.as_deref().map(basalt_client::Path::last_name) {
@@ -107,7 +108,7 @@ pub(crate) async fn run(context: &Context, command: Command) -> Result<()> {
         Command::Delete { instance, names, with_volumes } => {
             for name in names {
                 if with_volumes {
-                    // First: a repeated command finds them through the instance's snapshot.
+                    // Delete these first: after an interruption, a retry finds them through the instance's snapshot.
                     volumes::delete(context, &client, &instance, &name).await?;
                 }
                 let operation = client.delete_snapshot(&instance, &name).await?;
@@ -122,15 +123,17 @@ async fn restore(context: &Context, client: &Client, instance: &str, name: &str,
     let operation = client.restore_snapshot(instance, name, stateful).await?;
     let ended = context.follow(client, &operation, &format!("Restoring {instance}")).await?;
     let left_out = ended.metadata.as_ref().and_then(|metadata| metadata.get("left_out")?.as_array());
-    let left_out = left_out.filter(|_| !context.is_quiet()).into_iter().flatten();
-    for missing in left_out.filter_map(|missing| missing.as_str()) {
+    if context.is_quiet() {
+        return Ok(());
+    }
+    for missing in left_out.into_iter().flatten().filter_map(|missing| missing.as_str()) {
         output::note(format!("Warning: no longer exists, left out: {missing}"));
     }
     Ok(())
 }
 
 async fn list(client: &Client, instance: &str, output: Output) -> Result<()> {
-    let snapshots = client.snapshots(instance).await.map_err(state::named(instance))?;
+    let snapshots = client.snapshots(instance).await.map_err(state::name_if_not_found(instance))?;
     output.list(&snapshots, || {
         let mut table = Table::new(["NAME", "TAKEN AT", "EXPIRES AT", "SIZE"]);
         for s in &snapshots {

@@ -86,41 +86,41 @@ pub(crate) async fn start(context: &Context, args: Start) -> Result<()> {
         .await?
         .into_iter()
         .map(|name| start_one(context, client.clone(), name, args.stateless));
-    all(join_all(jobs).await)
+    combine_results(join_all(jobs).await)
 }
 
 async fn start_one(context: &Context, client: Client, name: String, stateless: bool) -> Result<()> {
-    let found = client.instance(&name).await.map_err(|e| of(&name, e))?.value;
+    let found = client.instance(&name).await.map_err(|e| error_with_name(&name, e))?.value;
     let wanted = if found.status_code == FROZEN {
-        put(Action::Unfreeze)
+        state_request(Action::Unfreeze)
     } else {
-        StatePut { stateful: found.stateful && !stateless, ..put(Action::Start) }
+        StatePut { stateful: found.stateful && !stateless, ..state_request(Action::Start) }
     };
     change(context, &client, &name, wanted, "Starting").await
 }
 
 pub(crate) async fn stop(context: &Context, args: Stop) -> Result<()> {
-    each(context, args.how, Action::Stop, args.stateful, "Stopping").await
+    change_each(context, args.how, Action::Stop, args.stateful, "Stopping").await
 }
 
 pub(crate) async fn restart(context: &Context, args: Restart) -> Result<()> {
-    each(context, args, Action::Restart, false, "Restarting").await
+    change_each(context, args, Action::Restart, false, "Restarting").await
 }
 
 pub(crate) async fn pause(context: &Context, names: Names) -> Result<()> {
-    each(context, Restart { names, force: false, timeout: None }, Action::Freeze, false, "Pausing").await
+    change_each(context, Restart { names, force: false, timeout: None }, Action::Freeze, false, "Pausing").await
 }
 
 pub(crate) async fn resume(context: &Context, names: Names) -> Result<()> {
-    each(context, Restart { names, force: false, timeout: None }, Action::Unfreeze, false, "Resuming").await
+    change_each(context, Restart { names, force: false, timeout: None }, Action::Unfreeze, false, "Resuming").await
 }
 
-async fn each(context: &Context, args: Restart, action: Action, stateful: bool, doing: &str) -> Result<()> {
+async fn change_each(context: &Context, args: Restart, action: Action, stateful: bool, activity: &str) -> Result<()> {
     let client = context.client()?;
     let timeout = args.timeout.map_or(NO_TIMEOUT, i64::from);
-    let wanted = StatePut { force: args.force, timeout, stateful, ..put(action) };
+    let wanted = StatePut { force: args.force, timeout, stateful, ..state_request(action) };
     let names = resolve(&client, args.names, action).await?;
-    all(join_all(names.iter().map(|name| change(context, &client, name, wanted.clone(), doing))).await)
+    combine_results(join_all(names.iter().map(|name| change(context, &client, name, wanted.clone(), activity))).await)
 }
 
 pub(crate) async fn delete(context: &Context, mut args: Delete) -> Result<()> {
@@ -134,15 +134,15 @@ pub(crate) async fn delete(context: &Context, mut args: Delete) -> Result<()> {
         }
         args.names = wanted;
     }
-    all(join_all(args.names.iter().map(|name| delete_one(context, &client, name, args.force))).await)
+    combine_results(join_all(args.names.iter().map(|name| delete_one(context, &client, name, args.force))).await)
 }
 
 async fn delete_one(context: &Context, client: &Client, name: &str, force: bool) -> Result<()> {
-    let status = client.instance(name).await.map_err(|e| of(name, e))?.value.status_code;
-    if runs(status) && !force {
+    let status = client.instance(name).await.map_err(|e| error_with_name(name, e))?.value.status_code;
+    if needs_stop(status) && !force {
         bail!("{name} is running: stop it first, or use --force");
     }
-    // Only a member that can be reached has to end its guest first.
+    // An instance on an unreachable member is force-deleted. All others are stopped first, below.
     let mut deleted = client.delete_instance(name, force && status == ERROR).await;
     if force && must_stop(&deleted, instance::running::DELETE) {
         kill(context, client, name)
@@ -157,7 +157,7 @@ async fn delete_one(context: &Context, client: &Client, name: &str, force: bool)
             Err(error) => Err(error.context(name.to_owned())),
         },
         Err(error) if force && error.is_not_found() => Ok(()),
-        Err(error) => Err(of(name, error)),
+        Err(error) => Err(error_with_name(name, error)),
     }
 }
 
@@ -187,29 +187,29 @@ fn applies_to(action: Action, status: u16) -> bool {
     }
 }
 
-/// Whether an instance with this status code has a guest.
+/// Whether the status code means that the guest is running or paused.
 pub(super) fn is_active(code: u16) -> bool {
     code == RUNNING || code == FROZEN
 }
 
 /// Whether an instance with this status code must be stopped first.
-pub(super) fn runs(code: u16) -> bool {
+pub(super) fn needs_stop(code: u16) -> bool {
     code != STOPPED && code != ERROR
 }
 
-/// Whether a request was refused with `refusal`, one of [`instance::running`]: nothing but the running guest is in its
-/// way.
+/// Whether a request was refused with `refusal`, one of [`instance::running`], which means that the running guest is
+/// the only obstacle.
 pub(super) fn must_stop<T>(answer: &basalt_client::Result<T>, refusal: &str) -> bool {
     matches!(answer, Err(basalt_client::Error::Api { text, .. }) if text == refusal)
 }
 
 /// Stops an instance immediately.
 async fn kill(context: &Context, client: &Client, name: &str) -> Result<()> {
-    change(context, client, name, StatePut { force: true, ..put(Action::Stop) }, "Stopping").await
+    change(context, client, name, StatePut { force: true, ..state_request(Action::Stop) }, "Stopping").await
 }
 
-/// Stops an instance immediately, until [`restart_killed`].
-pub(super) async fn kill_for_now(context: &Context, client: &Client, instance: &Instance) -> Result<()> {
+/// Kills an instance that [`restart_killed`] will start again.
+pub(super) async fn kill_for_restart(context: &Context, client: &Client, instance: &Instance) -> Result<()> {
     let name = &instance.name;
     if !instance.ephemeral {
         return kill(context, client, name).await;
@@ -221,36 +221,36 @@ pub(super) async fn kill_for_now(context: &Context, client: &Client, instance: &
     };
     set_ephemeral("false").await?;
     let killed = kill(context, client, name).await;
-    all(vec![killed, set_ephemeral("true").await])
+    combine_results(vec![killed, set_ephemeral("true").await])
 }
 
 /// Starts an instance that was killed for another command.
 pub(super) async fn restart_killed(context: &Context, client: &Client, name: &str) -> Result<()> {
-    change(context, client, name, put(Action::Start), "Starting").await
+    change(context, client, name, state_request(Action::Start), "Starting").await
 }
 
-fn put(action: Action) -> StatePut {
+fn state_request(action: Action) -> StatePut {
     StatePut { action: Some(action), timeout: NO_TIMEOUT, ..StatePut::default() }
 }
 
-async fn change(context: &Context, client: &Client, name: &str, wanted: StatePut, doing: &str) -> Result<()> {
-    let operation = client.set_instance_state(name, &wanted).await.map_err(|e| of(name, e))?;
-    let ended = context.follow(client, &operation, &format!("{doing} {name}")).await;
+async fn change(context: &Context, client: &Client, name: &str, wanted: StatePut, activity: &str) -> Result<()> {
+    let operation = client.set_instance_state(name, &wanted).await.map_err(|e| error_with_name(name, e))?;
+    let ended = context.follow(client, &operation, &format!("{activity} {name}")).await;
     ended.map(drop).map_err(|error| error.context(name.to_owned()))
 }
 
-fn of(name: &str, error: basalt_client::Error) -> anyhow::Error {
+fn error_with_name(name: &str, error: basalt_client::Error) -> anyhow::Error {
     anyhow::Error::from(error).context(name.to_owned())
 }
 
-/// Names the instance in the error that it does not exist. The API's text has no name: scripts look for that of LXD and
-/// Incus.
-pub(super) fn named(name: &str) -> impl FnOnce(basalt_client::Error) -> anyhow::Error {
-    move |error| if error.is_not_found() { of(name, error) } else { error.into() }
+/// Adds the instance name to a not-found error. The API's message has no name, because scripts match the exact message
+/// of LXD and Incus.
+pub(super) fn name_if_not_found(name: &str) -> impl FnOnce(basalt_client::Error) -> anyhow::Error {
+    move |error| if error.is_not_found() { error_with_name(name, error) } else { error.into() }
 }
 
 /// Prints all failures but the first, which is returned and printed by the caller.
-pub(super) fn all(results: Vec<Result<()>>) -> Result<()> {
+pub(super) fn combine_results(results: Vec<Result<()>>) -> Result<()> {
     let mut failed = results.into_iter().filter_map(Result::err);
     let first = failed.next();
     for error in failed {

@@ -90,7 +90,8 @@ pub(crate) async fn run(context: &Context, command: Command) -> Result<()> {
         Command::Info { name, target, output } => info(context, &name, target, output).await,
         Command::Create { name, driver, pairs, target, description } => {
             let pairs = pairs::map(&pairs)?;
-            let mut wanted = Post { name: name.clone(), driver, ..crate::edit::described(&Pool::default())? };
+            let mut wanted =
+                Post { name: name.clone(), driver, ..crate::edit::read_optional_object(&Pool::default())? };
             wanted.config.extend(pairs);
             if !description.is_empty() {
                 wanted.description = description;
@@ -134,13 +135,13 @@ async fn list(client: &Client, output: Output) -> Result<()> {
 
 /// Space of a pool on one member.
 #[derive(Debug, Serialize)]
-struct Share {
+struct MemberSpace {
     member: String,
     #[serde(flatten)]
     resources: Resources,
 }
 
-/// Prints the space on all members that know it, and warns of the others.
+/// Prints the space of a pool on each member, and warns about members that cannot report it.
 async fn info(context: &Context, name: &str, target: Option<String>, output: Output) -> Result<()> {
     let client = context.client()?;
     let members = match target {
@@ -154,7 +155,7 @@ async fn info(context: &Context, name: &str, target: Option<String>, output: Out
         let target = Some(member.as_str()).filter(|member| *member != "none");
         let found = client.at(target).pool_resources(name).await;
         match found {
-            Ok(resources) => shares.push(Share { member, resources }),
+            Ok(resources) => shares.push(MemberSpace { member, resources }),
             Err(error) => failed.push((member, error)),
         }
     }

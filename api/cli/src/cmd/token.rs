@@ -1,4 +1,4 @@
-//! Tokens that nobody has used yet, for new members and new clients. The API has them among its operations.
+//! Unused join and trust tokens. The API lists them as operations.
 
 use anyhow::{Result, bail};
 use basalt_client::Client;
@@ -10,7 +10,7 @@ use crate::table::Table;
 
 /// Who may use a token.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum For {
+pub(super) enum TokenKind {
     Member,
     Client,
 }
@@ -21,19 +21,19 @@ struct Token {
     expires_at: String,
     /// Id of its operation.
     id: String,
-    /// Tokens for members have none.
+    /// `None` for join tokens.
     #[serde(flatten)]
     scope: Option<Scope>,
 }
 
-/// What the client of a token may use.
+/// The access that a trust token grants.
 #[derive(Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 struct Scope {
     #[serde(rename = "type")]
     kind: String,
     restricted: bool,
-    /// Other servers send null for none.
+    /// LXD and Incus send null for an empty list.
     projects: Option<Vec<String>>,
 }
 
@@ -43,12 +43,15 @@ pub(super) fn projects(restricted: bool, projects: &[String]) -> String {
 }
 
 impl Token {
-    /// The token of an operation; `None` if it is for something else.
-    fn of(operation: &Operation, whose: For) -> Option<Self> {
-        let metadata = operation.metadata.as_ref().filter(|_| operation.class == Class::Token)?;
-        let name = match whose {
-            For::Member => metadata.get("serverName"),
-            For::Client => metadata.get("request")?.get("name"),
+    /// Returns the token that an operation represents, or `None` if it is not a token of this kind.
+    fn of(operation: &Operation, token_kind: TokenKind) -> Option<Self> {
+        if operation.class != Class::Token {
+            return None;
+        }
+        let metadata = operation.metadata.as_ref()?;
+        let name = match token_kind {
+            TokenKind::Member => metadata.get("serverName"),
+            TokenKind::Client => metadata.get("request")?.get("name"),
         };
         let expires_at = metadata.get("expiresAt").and_then(|time| time.as_str()).unwrap_or_default().to_owned();
         let scope = metadata.get("request").and_then(|request| Scope::deserialize(request).ok());
@@ -56,23 +59,23 @@ impl Token {
     }
 }
 
-async fn all(client: &Client, whose: For) -> Result<Vec<Token>> {
+async fn all(client: &Client, token_kind: TokenKind) -> Result<Vec<Token>> {
     let operations = client.operations(false).await?;
-    Ok(operations.iter().filter_map(|operation| Token::of(operation, whose)).collect())
+    Ok(operations.iter().filter_map(|operation| Token::of(operation, token_kind)).collect())
 }
 
 /// Returns the names of the clients whose tokens do not expire.
 pub(super) async fn without_expiry(client: &Client) -> Result<Vec<String>> {
-    let tokens = all(client, For::Client).await?.into_iter();
+    let tokens = all(client, TokenKind::Client).await?.into_iter();
     Ok(tokens.filter(|token| output::time(&token.expires_at).is_empty()).map(|token| token.name).collect())
 }
 
-pub(super) async fn list(client: &Client, whose: For, output: Output) -> Result<()> {
-    let tokens = all(client, whose).await?;
+pub(super) async fn list(client: &Client, token_kind: TokenKind, output: Output) -> Result<()> {
+    let tokens = all(client, token_kind).await?;
     output.list(&tokens, || {
-        let mut table = match whose {
-            For::Member => Table::new(["NAME", "EXPIRES AT"]),
-            For::Client => Table::new(["NAME", "EXPIRES AT", "TYPE", "PROJECTS"]),
+        let mut table = match token_kind {
+            TokenKind::Member => Table::new(["NAME", "EXPIRES AT"]),
+            TokenKind::Client => Table::new(["NAME", "EXPIRES AT", "TYPE", "PROJECTS"]),
         };
         for token in &tokens {
             let expiry = Some(output::time(&token.expires_at)).filter(|time| !time.is_empty());
@@ -87,8 +90,8 @@ pub(super) async fn list(client: &Client, whose: For, output: Output) -> Result<
 }
 
 /// Makes the tokens with this name unusable.
-pub(super) async fn revoke(client: &Client, whose: For, name: &str) -> Result<()> {
-    let mut found = all(client, whose).await?;
+pub(super) async fn revoke(client: &Client, token_kind: TokenKind, name: &str) -> Result<()> {
+    let mut found = all(client, token_kind).await?;
     found.retain(|token| token.name == name);
     if found.is_empty() {
         bail!("there is no token for {name}");
@@ -116,8 +119,8 @@ mod tests {
         let member = operation(json!({"serverName": "node4", "expiresAt": "2030-01-01T00:00:00Z"}));
         let client = operation(json!({"request": {"name": "laptop"}}));
         let image = operation(json!({"secret": "x"}));
-        let names = |whose| [&member, &client, &image].map(|token| Some(Token::of(token, whose)?.name));
-        assert_eq!(names(For::Member), [Some("node4".to_owned()), None, None]);
-        assert_eq!(names(For::Client), [None, Some("laptop".to_owned()), None]);
+        let names = |token_kind| [&member, &client, &image].map(|token| Some(Token::of(token, token_kind)?.name));
+        assert_eq!(names(TokenKind::Member), [Some("node4".to_owned()), None, None]);
+        assert_eq!(names(TokenKind::Client), [None, Some("laptop".to_owned()), None]);
     }
 }

@@ -17,8 +17,8 @@ use crate::table::Table;
 
 /// Moves the cursor to the top left and clears the rest of the screen, which does not flicker.
 const REDRAW: &str = "\x1b[H\x1b[J";
-const ENTER: &str = "\x1b[?1049h\x1b[?25l";
-const LEAVE: &str = "\x1b[?25h\x1b[?1049l";
+const ENTER_ALTERNATE_SCREEN: &str = "\x1b[?1049h\x1b[?25l";
+const LEAVE_ALTERNATE_SCREEN: &str = "\x1b[?25h\x1b[?1049l";
 
 #[derive(Debug, Args)]
 pub(crate) struct Top {
@@ -35,7 +35,7 @@ fn seconds(text: &str) -> Result<u64, String> {
 }
 
 /// One sample of the cluster.
-struct Look {
+struct Sample {
     at: Instant,
     members: Vec<(Member, Option<MemberState>)>,
     instances: Vec<Full>,
@@ -44,25 +44,25 @@ struct Look {
 pub(crate) async fn top(context: &Context, args: Top) -> Result<()> {
     let client = context.client()?;
     let interval = Duration::from_secs(args.interval);
-    let before = look(&client, args.all_projects).await?;
+    let before = take_sample(&client, args.all_projects).await?;
     if !io::stdout().is_terminal() {
         tokio::time::sleep(interval).await;
-        let now = look(&client, args.all_projects).await?;
+        let now = take_sample(&client, args.all_projects).await?;
         return output::print(&render(&before, &now, usize::MAX));
     }
-    output::raw(ENTER)?;
+    output::raw(ENTER_ALTERNATE_SCREEN)?;
     let result = tokio::select! {
         result = Box::pin(watch(&client, args.all_projects, interval, before)) => result,
         _ = tokio::signal::ctrl_c() => Ok(()),
     };
-    output::raw(LEAVE)?;
+    output::raw(LEAVE_ALTERNATE_SCREEN)?;
     result
 }
 
-async fn watch(client: &Client, all_projects: bool, interval: Duration, mut before: Look) -> Result<()> {
+async fn watch(client: &Client, all_projects: bool, interval: Duration, mut before: Sample) -> Result<()> {
     loop {
         tokio::time::sleep(interval).await;
-        let now = look(client, all_projects).await?;
+        let now = take_sample(client, all_projects).await?;
         let rows = usize::from(crate::terminal::size().1);
         let screen: Vec<String> = render(&before, &now, rows).lines().take(rows - 1).map(str::to_owned).collect();
         output::raw(&format!("{REDRAW}{}\n", screen.join("\n")))?;
@@ -70,7 +70,7 @@ async fn watch(client: &Client, all_projects: bool, interval: Duration, mut befo
     }
 }
 
-async fn look(client: &Client, all_projects: bool) -> Result<Look> {
+async fn take_sample(client: &Client, all_projects: bool) -> Result<Sample> {
     let instances = client.instances(None, all_projects).await?;
     let mut members = Vec::new();
     for member in client.members().await? {
@@ -78,10 +78,10 @@ async fn look(client: &Client, all_projects: bool) -> Result<Look> {
         let state = client.member_state(&member.server_name).await.ok();
         members.push((member, state));
     }
-    Ok(Look { at: Instant::now(), members, instances })
+    Ok(Sample { at: Instant::now(), members, instances })
 }
 
-fn render(before: &Look, now: &Look, rows: usize) -> String {
+fn render(before: &Sample, now: &Sample, rows: usize) -> String {
     let mut text = String::new();
     let mut members = Table::new(["MEMBER", "STATE", "LOAD", "CPUS", "MEMORY USED", "MEMORY", "INSTANCES"]);
     for (member, state) in &now.members {
@@ -99,7 +99,7 @@ fn render(before: &Look, now: &Look, rows: usize) -> String {
     text
 }
 
-fn instances(before: &Look, now: &Look, rows: usize) -> Table {
+fn instances(before: &Sample, now: &Sample, rows: usize) -> Table {
     let seconds = now.at.duration_since(before.at).as_secs_f64().max(0.001);
     let key = |i: &Full| (i.instance.project.clone(), i.instance.name.clone());
     let earlier: BTreeMap<_, i64> = before.instances.iter().map(|i| (key(i), i.state.cpu.usage)).collect();
@@ -144,12 +144,12 @@ mod tests {
             full
         };
         let at = Instant::now();
-        let look = |seconds, a, b| Look {
+        let take_sample = |seconds, a, b| Sample {
             at: at + Duration::from_secs(seconds),
             members: Vec::new(),
             instances: vec![full("a", a), full("b", b)],
         };
-        let table = instances(&look(0, 1, 1), &look(2, 200_000_001, 3_000_000_001), 10).csv();
+        let table = instances(&take_sample(0, 1, 1), &take_sample(2, 200_000_001, 3_000_000_001), 10).csv();
         assert_eq!(table, "b,,150.0,,,0,\na,,10.0,,,0,\n");
     }
 }

@@ -87,9 +87,9 @@ pub(crate) async fn run(context: &Context, command: Command) -> Result<()> {
             output::note(format!("Token for {name}, with {scope}; it is valid once, and {expiry}:"));
             output::line(token.encode())
         }
-        Command::ListTokens { output } => token::list(&client, token::For::Client, output).await,
+        Command::ListTokens { output } => token::list(&client, token::TokenKind::Client, output).await,
         Command::RevokeToken { name } => {
-            token::revoke(&client, token::For::Client, &name).await?;
+            token::revoke(&client, token::TokenKind::Client, &name).await?;
             context.say(format!("Revoked the token for {name}"))
         }
         Command::List { output } => list(&client, output).await,
@@ -113,9 +113,10 @@ pub(crate) async fn run(context: &Context, command: Command) -> Result<()> {
         Command::Show { client: wanted } => output::print(&output::yaml(&find(&client, &wanted).await?)?),
         Command::Edit { client: wanted } => {
             let path = Path::of("certificates").segment(&find(&client, &wanted).await?.fingerprint);
-            let now = client.get_tagged::<Certificate>(path.clone()).await?;
-            let edited = crate::edit::edit(&Editable::of(now.value.clone()), &now.value, context.editor.as_deref())?;
-            Ok(client.replace(path, &edited.into_put(now.value), now.etag.as_deref()).await?)
+            let current = client.get_tagged::<Certificate>(path.clone()).await?;
+            let edited =
+                crate::edit::edit(&Editable::of(current.value.clone()), &current.value, context.editor.as_deref())?;
+            Ok(client.replace(path, &edited.into_put(current.value), current.etag.as_deref()).await?)
         }
         Command::Remove { client: wanted } => {
             let fingerprint = find(&client, &wanted).await?.fingerprint;
@@ -125,12 +126,12 @@ pub(crate) async fn run(context: &Context, command: Command) -> Result<()> {
     }
 }
 
-/// Says what a new client of this type may use.
-///
-/// # Errors
-/// The user has written `--project` in place of `--projects`, which would restrict nothing.
+/// Describes the access of a new client of this type. Fails if the user has written `--project` in place of
+/// `--projects`, which would restrict nothing.
 fn scope(context: &Context, kind: &str, projects: &[String]) -> Result<String> {
-    if let Some(project) = context.named_project().filter(|_| projects.is_empty()) {
+    if let Some(project) = context.named_project()
+        && projects.is_empty()
+    {
         bail!(
             "--project does not restrict a client: use `--projects {project}`, or omit it to grant access to all \
              projects"
@@ -158,8 +159,8 @@ async fn list(client: &Client, output: Output) -> Result<()> {
     })
 }
 
-/// The fields of a trusted client that users can edit. What is missing stays as it is: without its projects, a client
-/// would have access to everything.
+/// The editable fields of a trusted client. A missing field keeps its value, because a client without its project
+/// restriction would have full access.
 #[derive(Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
 struct Editable {
@@ -172,25 +173,25 @@ struct Editable {
 }
 
 impl Editable {
-    fn of(now: Certificate) -> Self {
+    fn of(current: Certificate) -> Self {
         Self {
-            name: Some(now.name),
-            kind: Some(now.kind),
-            restricted: Some(now.restricted),
-            projects: Some(now.projects),
-            description: Some(now.description),
+            name: Some(current.name),
+            kind: Some(current.kind),
+            restricted: Some(current.restricted),
+            projects: Some(current.projects),
+            description: Some(current.description),
         }
     }
 
-    fn into_put(self, now: Certificate) -> Put {
-        let now = Self::of(now);
+    fn into_put(self, current: Certificate) -> Put {
+        let current = Self::of(current);
         Put {
-            name: self.name.or(now.name),
-            kind: self.kind.or(now.kind),
-            restricted: self.restricted.or(now.restricted),
-            projects: self.projects.or(now.projects),
+            name: self.name.or(current.name),
+            kind: self.kind.or(current.kind),
+            restricted: self.restricted.or(current.restricted),
+            projects: self.projects.or(current.projects),
             certificate: None,
-            description: self.description.or(now.description),
+            description: self.description.or(current.description),
         }
     }
 }
@@ -219,8 +220,8 @@ mod tests {
 
     #[test]
     fn an_edited_client_keeps_its_restriction() {
-        let now = Certificate { restricted: true, projects: vec!["lab".into()], ..Certificate::default() };
-        let edited = Editable { description: Some("new".into()), ..Editable::default() }.into_put(now);
+        let current = Certificate { restricted: true, projects: vec!["lab".into()], ..Certificate::default() };
+        let edited = Editable { description: Some("new".into()), ..Editable::default() }.into_put(current);
         assert_eq!((edited.restricted, edited.projects), (Some(true), Some(vec!["lab".to_owned()])));
         assert_eq!(edited.description.as_deref(), Some("new"));
     }

@@ -86,7 +86,7 @@ async fn list(context: &Context, client: &Client, every: bool, output: Output) -
     warnings.retain(|warning| every || warning.status == "new");
     warnings.sort_by(|a, b| b.last_seen_at.cmp(&a.last_seen_at));
     output.list(&warnings, || {
-        // The message comes last: scripts know the others by their position.
+        // The message comes last, because scripts read the other columns by position.
         let mut table = Table::new([
             "UUID",
             "TYPE",

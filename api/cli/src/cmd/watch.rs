@@ -22,7 +22,7 @@ pub(crate) struct Watch {
 
 pub(crate) async fn watch(context: &Context, args: Watch) -> Result<()> {
     let mut messages = context.client()?.watch_instances(args.all_projects).await?;
-    let mut shown = Shown { all_projects: args.all_projects, ..Shown::default() };
+    let mut shown = PrintedState { all_projects: args.all_projects, ..PrintedState::default() };
     while let Some(message) = messages.next().await {
         let message = message?;
         match args.format {
@@ -34,17 +34,17 @@ pub(crate) async fn watch(context: &Context, args: Watch) -> Result<()> {
     bail!("the member closed the stream")
 }
 
-/// What has been printed.
+/// The state that was last printed.
 #[derive(Default)]
-struct Shown {
+struct PrintedState {
     all_projects: bool,
     /// Name and line by id.
     rows: BTreeMap<String, (String, String)>,
     stale: bool,
 }
 
-impl Shown {
-    /// Returns the lines for a message. A change that they would not show has none.
+impl PrintedState {
+    /// Returns the lines to print for a message. A row whose line has not changed is omitted.
     fn update(&mut self, mut message: Message) -> Vec<String> {
         let mut lines = Vec::new();
         if std::mem::replace(&mut self.stale, message.stale) != message.stale {
@@ -80,7 +80,7 @@ mod tests {
     #[test]
     fn only_visible_changes_are_printed() {
         let web = Row { id: "1".into(), name: "web".into(), status: "Stopped".into(), ..Row::default() };
-        let mut shown = Shown::default();
+        let mut shown = PrintedState::default();
         let mut words = |rows: Vec<Row>, removed: Vec<String>| {
             let lines =
                 shown.update(Message { time: "2026-11-23T01:02:03Z".into(), rows, removed, ..Message::default() });

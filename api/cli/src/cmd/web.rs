@@ -30,7 +30,7 @@ pub(crate) async fn web(context: &Context, args: Web) -> Result<()> {
     print_link(context, &client, &link, "Open this link in a browser")
 }
 
-/// Prints a link, and on standard error what to know about it.
+/// Prints a login link, and its expiry and certificate fingerprint on standard error.
 pub(super) fn print_link(context: &Context, client: &Client, link: &Link, purpose: &str) -> Result<()> {
     let endpoint = client.endpoint();
     let public = link.fingerprint.is_empty();
@@ -76,6 +76,6 @@ async fn tunnel(context: &Context, client: &Client, port: u16) -> Result<()> {
     tokio::select! {
         served = tunnel.serve(listener) => Ok(served?),
         served = second => Ok(served?),
-        ended = terminal::end_is_wanted() => ended,
+        ended = terminal::termination_signal() => ended,
     }
 }

@@ -15,9 +15,9 @@ use crate::target::{self, Last};
 const INSTANCES: &str = "instances";
 const VOLUMES: &str = "storage-pools/{}/volumes/custom";
 const IMAGES: &str = "images/aliases";
-/// Not in the API: the clusters that this client knows.
+/// Pseudo-collection, not in the API: the remotes that are clusters.
 const CLUSTERS: &str = "clusters";
-/// Also not in the API: clusters and image servers.
+/// Pseudo-collection, not in the API: all remotes, including image servers.
 const REMOTES: &str = "remotes";
 
 /// Arguments that name the same kind of object in every command, and its collection in the API.
@@ -41,8 +41,8 @@ const ARGUMENTS: &[(&str, &str)] = &[
     ("remote", CLUSTERS),
 ];
 
-/// Commands whose own objects are in this collection. Their argument is a name, or several. Each `{}` stands for one of
-/// the arguments before it.
+/// Commands, and the API collection of the objects that their positional arguments name. Each `{}` stands for a
+/// preceding argument.
 const COMMANDS: &[(&str, &str)] = &[
     ("backup target", "backup-targets"),
     ("backup", INSTANCES),
@@ -93,7 +93,7 @@ const COMMANDS: &[(&str, &str)] = &[
     ("start", INSTANCES),
     ("stop", INSTANCES),
 ];
-const OWN: [&str; 13] = [
+const OWN_OBJECT_ARGUMENTS: [&str; 13] = [
     "name",
     "names",
     "owner",
@@ -110,30 +110,30 @@ const OWN: [&str; 13] = [
 ];
 
 /// Commands that take the name of a new object.
-const NEW: [&str; 4] = ["create", "token", "launch", "remote add"];
+const CREATING_COMMANDS: [&str; 4] = ["create", "token", "launch", "remote add"];
 
-/// The command with completion of names in its arguments and subcommands.
-pub(super) fn added(command: Command, path: &str) -> Command {
+/// Adds name completion to the arguments of a command and of its subcommands.
+pub(super) fn add_name_completion(command: Command, path: &str) -> Command {
     let in_guest = path.starts_with("file ");
     // A new file is in an existing instance.
-    let new = !in_guest && NEW.iter().any(|new| path.ends_with(*new));
+    let new = !in_guest && CREATING_COMMANDS.iter().any(|new| path.ends_with(*new));
     let own = COMMANDS.iter().find(|(start, _)| path == *start || path.starts_with(&format!("{start} ")));
-    let own = own.filter(|_| !new).map(|(_, collection)| *collection);
+    let own = if new { None } else { own.map(|(_, collection)| *collection) };
     let command = command.mut_args(|argument| {
         let id = argument.get_id().as_str();
         let known = ARGUMENTS.iter().find(|(known, _)| *known == id).map(|(_, collection)| *collection);
         let is_path = id == "paths";
-        // Devices have names too.
+        // In device commands, `name` is a device, which is not in the collection.
         let of_device = path.contains(" device ") && id != "owner";
-        let is_own = OWN.contains(&id) && argument.is_positional() && !of_device;
-        match known.or(own.filter(|_| is_own)) {
+        let is_own = OWN_OBJECT_ARGUMENTS.contains(&id) && argument.is_positional() && !of_device;
+        match known.or(if is_own { own } else { None }) {
             Some(collection) => argument.add(ArgValueCompleter::new(Names { collection, in_guest, is_path })),
             None => argument,
         }
     });
     command.mut_subcommands(|command| {
         let path = format!("{path} {}", command.get_name());
-        added(command, path.trim_start())
+        add_name_completion(command, path.trim_start())
     })
 }
 
@@ -145,9 +145,9 @@ pub(super) fn instances(current: &OsStr) -> Vec<CompletionCandidate> {
 /// Completes the names of a collection.
 struct Names {
     collection: &'static str,
-    /// A path in the instance follows its name.
+    /// Whether the argument is `INSTANCE/PATH`.
     in_guest: bool,
-    /// It may also be a path on this host.
+    /// Whether the argument may also be a path on this host.
     is_path: bool,
 }
 
@@ -163,22 +163,24 @@ impl ValueCompleter for Names {
         let last = target::last(&Cli::command(), &words);
         // A new instance may be made from an image of another cluster.
         let image = self.collection == IMAGES && last != Last::Name;
-        let may = image || last == Last::Name;
-        let given = target::split(typed).filter(|(remote, _)| may && remotes.know(remote));
+        let allows_remote = image || last == Last::Name;
+        let given = target::split(typed).filter(|(remote, _)| allows_remote && remotes.contains(remote));
         let (remote, beginning) = match (given, &last) {
             (Some((remote, rest)), _) => (Some(remote), rest),
             (None, Last::Other(Some(remote))) if !image => (Some(remote.as_str()), typed),
             (None, Last::Other(_) | Last::Name) => (None, typed),
         };
-        let mut names = super::ask(&words, remote, async |client| self.read(client, &words).await).unwrap_or_default();
+        let mut names =
+            super::query_cluster(&words, remote, async |client| self.read(client, &words).await).unwrap_or_default();
         names.retain(|name| name.starts_with(beginning));
         names.sort();
         let before = &typed[..typed.len() - beginning.len()];
         let after = if self.in_guest { "/" } else { "" };
         let mut found: Vec<String> = names.into_iter().map(|name| format!("{before}{name}{after}")).collect();
-        if may && given.is_none() {
-            let usual = remotes.default.as_deref().unwrap_or(LOCAL);
-            let others = remotes.names(image).into_iter().filter(|name| *name != usual && name.starts_with(typed));
+        if allows_remote && given.is_none() {
+            let default_remote = remotes.default.as_deref().unwrap_or(LOCAL);
+            let others =
+                remotes.names(image).into_iter().filter(|name| *name != default_remote && name.starts_with(typed));
             found.extend(others.map(|name| format!("{name}:")));
         }
         let files = if self.is_path { PathCompleter::any().complete(current) } else { Vec::new() };
@@ -201,8 +203,8 @@ impl Names {
         let name = |object: &Value| {
             let keys = ["name", "server_name", "listen_address"];
             let name = keys.iter().find_map(|key| object.get(key)?.as_str())?;
-            // A snapshot of a volume has the name of that before its own.
-            let own = name.rsplit('/').next().filter(|_| self.collection.ends_with("snapshots"));
+            // The name of a volume snapshot is `VOLUME/SNAPSHOT`.
+            let own = if self.collection.ends_with("snapshots") { name.rsplit('/').next() } else { None };
             Some(own.unwrap_or(name).to_owned())
         };
         Ok(all.iter().filter_map(name).collect())

@@ -79,7 +79,10 @@ impl MemoryFiles {
         let path = Path::new("/").join(path);
         let tree = lock(&self.0);
         let child = |(name, entry): (&PathBuf, &Entry)| {
-            let name = name.file_name().filter(|_| name.parent() == Some(&path))?.to_owned();
+            if name.parent() != Some(&path) {
+                return None;
+            }
+            let name = name.file_name()?.to_owned();
             Some(FileEntry { name, attributes: entry.attributes.clone() })
         };
         tree.iter().filter_map(child).collect()

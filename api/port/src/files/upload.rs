@@ -15,7 +15,7 @@ use crate::secret::random_secret;
 
 /// Start of the names of temporary files.
 const TEMPORARY_PREFIX: &str = ".basalt-upload-";
-/// Has the temporary file if the target is writable, but its directory is not.
+/// Directory for the temporary file if the target is writable, but its directory is not.
 const FALLBACK_DIRECTORY: &str = "/tmp";
 /// Bytes that are copied at once.
 const COPY_SIZE: usize = 1 << 20;
@@ -24,7 +24,7 @@ const COPY_SIZE: usize = 1 << 20;
 pub struct Upload {
     files: Arc<dyn Files>,
     tree: Tree,
-    /// Has no link in its last component.
+    /// The target path, with links in its last component resolved.
     path: PathBuf,
     options: OpenOptions,
     existing: Option<Arc<dyn OpenFile>>,
@@ -91,7 +91,7 @@ impl Upload {
     /// # Errors
     /// The file is unchanged, unless the error names the temporary file.
     pub async fn commit(&self, set: SetAttributes) -> Result<Arc<dyn OpenFile>, FileError> {
-        // Attributes that are refused must be refused before the file changes.
+        // Check the new owner first, so that a refusal leaves the file unchanged.
         if let Err(error) = self.check_owner(set).await {
             self.discard().await;
             return Err(error);
@@ -108,7 +108,8 @@ impl Upload {
             return Ok(Arc::clone(&self.temporary));
         }
         self.copy_into(&**existing).await?;
-        // Before the complete copy is removed. The agents in VMs do not support this request.
+        // Sync before the temporary file is removed. Errors are ignored, because guest agents do not support this
+        // request.
         let _ = existing.sync().await;
         self.discard().await;
         // Set last, since writing clears set-uid bits.
@@ -136,7 +137,8 @@ impl Upload {
 
     async fn replace(&self, existing: &dyn OpenFile, set: SetAttributes) -> Result<(), FileError> {
         let old = existing.attributes().await?;
-        // These come before `set`, so that a new owner clears the set-uid bits, as it would on the old file.
+        // The old attributes are applied before `set`, so that a new owner clears the set-uid bits, as it would on the
+        // old file.
         let kept =
             SetAttributes { uid: Some(old.uid), gid: Some(old.gid), mode: Some(old.mode), ..SetAttributes::default() };
         self.temporary.set_attributes(kept).await?;
@@ -169,7 +171,8 @@ impl Upload {
         })
     }
 
-    /// Writes the part beyond the old end. It comes first, since it needs space and can be undone. Returns both sizes.
+    /// Copies the data beyond the old end of the file. This step comes first, because it needs new space and can be
+    /// undone. Returns the old and the new size.
     async fn extend(&self, existing: &dyn OpenFile) -> Result<(u64, u64), FileError> {
         let old_size = existing.attributes().await?.size;
         let new_size = self.temporary.attributes().await?.size;

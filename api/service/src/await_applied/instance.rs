@@ -6,34 +6,34 @@ use basalt_model::instance::Instance;
 use basalt_model::keys::instance::is_editable;
 use basalt_model::{Command, Generation};
 
-use super::{GUEST_LIMIT, LIMIT, to_the_end};
+use super::{APPLY_TIMEOUT, GUEST_TIMEOUT, run_to_completion};
 use crate::call::Call;
 use crate::error::Error;
 use crate::wait::{self, Outcome};
 
 impl Call {
-    /// Waits until a running guest follows `generation` of its configuration, which has replaced that of `before`.
-    /// Returns what the change still waits for, without what earlier ones do.
+    /// Waits until `generation` of the configuration, which replaced that of `before`, is applied to the running guest.
+    /// Returns the reason if a part of this change is still pending. Pending parts of earlier changes are left out.
     ///
     /// # Errors
-    /// The guest cannot follow. The change is taken back, unless somebody has changed the instance since.
+    /// The change cannot be applied. It is reverted, unless the instance has been changed again since.
     pub(crate) async fn instance_changed(
         &self,
         before: Instance,
         generation: Generation,
     ) -> Result<Option<String>, Error> {
         let call = self.clone();
-        to_the_end(&self.service, async move {
-            let whole = wait::configured(&call.tasks, before.id, generation, GUEST_LIMIT).await?;
+        run_to_completion(&self.service, async move {
+            let whole = wait::configured(&call.tasks, before.id, generation, GUEST_TIMEOUT).await?;
             let reported = match call.latest().instances.get(&before.id) {
                 Some(changed) => wait::news(whole.clone(), &before, &changed.spec),
                 None => whole.clone(),
             };
             match reported {
-                Outcome::AppliedVersions => Ok(None),
+                Outcome::Applied => Ok(None),
                 Outcome::Late(late) => Ok(Some(late)),
-                // Not a refusal: the API would repeat a `PATCH` that got one.
-                Outcome::Refused(why) => Err(Error::Internal(if call.take_back(&before, generation, &whole).await {
+                // Not `Error::Refused`, because the API retries a `PATCH` that is refused.
+                Outcome::Refused(why) => Err(Error::Internal(if call.revert(&before, generation, &whole).await {
                     format!("{why}; the change was not saved")
                 } else {
                     format!("saved, but not applied: {why}")
@@ -45,15 +45,15 @@ impl Call {
 
     /// Reverts an instance to the configuration of `before` if it is still at `generation`, for which its owner
     /// reported this `outcome`. Returns whether it did.
-    async fn take_back(&self, before: &Instance, generation: Generation, outcome: &Outcome) -> bool {
+    async fn revert(&self, before: &Instance, generation: Generation, outcome: &Outcome) -> bool {
         let Outcome::Refused(why) = outcome else { return false };
-        // Otherwise another change lies between, and would be lost.
+        // Do not revert if the failure predates this change, or if an intermediate change would be lost.
         if wait::is_older(why, before) || generation != before.generation.next() {
             return false;
         }
         let view = self.latest();
         let Some(changed) = view.instances.get(&before.id) else { return false };
-        // The reason may be that of a request, such as a stop that the guest ignores.
+        // The failure may belong to a state request instead, such as a stop that the guest ignores.
         if !before.settled() || changed.run.request != before.run.request {
             return false;
         }
@@ -62,10 +62,10 @@ impl Call {
         }
         // The client may look at the guest, or change it, right after the response.
         let taken_back = generation.next();
-        match wait::configured(&self.tasks, before.id, taken_back, LIMIT).await {
+        match wait::configured(&self.tasks, before.id, taken_back, APPLY_TIMEOUT).await {
             // The cause is an earlier change, which the owner had not yet applied when this one was made.
             Ok(Outcome::Refused(still)) if still == *why => !self.replace(before, taken_back, changed).await,
-            Ok(Outcome::AppliedVersions | Outcome::Late(_) | Outcome::Refused(_)) => true,
+            Ok(Outcome::Applied | Outcome::Late(_) | Outcome::Refused(_)) => true,
             Err(error) => {
                 tracing::warn!(instance = %before.name, %error, "cannot determine whether the guest was reverted");
                 true
@@ -77,15 +77,16 @@ impl Call {
     /// whether it has done so.
     async fn replace(&self, present: &Instance, generation: Generation, wanted: &Instance) -> bool {
         let mut spec = wanted.spec.clone();
-        // The cluster keeps the other keys, which the owner may have set since. Only an interface's keys were removed
-        // with it, and are restored with it: the running guest has it under its old name.
+        // The cluster preserves the keys that users cannot edit, which the owner may have set since. The exception is
+        // the keys of a removed interface: they are restored with it, because the running guest still uses its old
+        // name.
         spec.config.retain(|key, _| is_editable(key) || !present.spec.config.contains_key(key));
         let update = InstanceCommand::UpdateSpec { id: wanted.id, expect: Some(generation), spec: Box::new(spec) };
         if let Err(error) = self.propose(Command::Instance(update)).await {
             tracing::warn!(instance = %wanted.name, %error, "cannot roll back a change that was not applied to the guest");
             return false;
         }
-        self.happened_to("instance-updated", wanted);
+        self.publish_instance_event("instance-updated", wanted);
         true
     }
 }

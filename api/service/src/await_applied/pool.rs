@@ -8,23 +8,20 @@ use basalt_model::pool::{Pool, PoolStatus};
 use basalt_model::{Command, PoolName, StateView};
 use tokio::time::timeout;
 
-use super::{Late, reported_by, to_the_end};
+use super::{PendingMembers, run_to_completion, with_member_name};
 use crate::call::Call;
 use crate::error::Error;
 use crate::service::Service;
 
 /// Time that a response waits for members to open a new pool, which they may have to create on a slow disk.
-const LIMIT: Duration = Duration::from_secs(60);
+const OPEN_TIMEOUT: Duration = Duration::from_secs(60);
 
 impl Call {
     /// Waits until every member has opened a new pool. Removes the pool if one of them cannot.
-    ///
-    /// # Errors
-    /// A member cannot open the pool.
-    pub(crate) async fn pool_created(&self, name: PoolName) -> Result<Late, Error> {
+    pub(crate) async fn pool_created(&self, name: PoolName) -> Result<PendingMembers, Error> {
         let call = self.clone();
-        to_the_end(&self.service, async move {
-            match opened(&call.service, &name).await {
+        run_to_completion(&self.service, async move {
+            match wait_until_opened(&call.service, &name).await {
                 Ok(late) => Ok(late),
                 Err(why) => Err(call.undo(Command::Pool(PoolCommand::Remove(name)), why).await.1),
             }
@@ -34,31 +31,31 @@ impl Call {
 }
 
 /// Waits until every member that is online has opened a pool. The error has the reasons of those that cannot.
-async fn opened(service: &Service, name: &PoolName) -> Result<Late, String> {
+async fn wait_until_opened(service: &Service, name: &PoolName) -> Result<PendingMembers, String> {
     let mut view = service.latest();
     let settled = async {
         loop {
             // Another client may delete the pool right away.
-            let Some(pool) = view.pools.get(name) else { return Ok(Late::default()) };
+            let Some(pool) = view.pools.get(name) else { return Ok(PendingMembers::default()) };
             if let Some(why) = failure(&view, pool) {
                 return Err(why);
             }
             let missing = |member: &Member| view.online(member.id) && !pool.status.contains_key(&member.id);
             if !view.members.values().any(missing) {
-                return Ok(unopened(&view, pool));
+                return Ok(pending_members(&view, pool));
             }
             view = service.tasks.cluster.changed_since(view.version).await;
         }
     };
-    match timeout(LIMIT, settled).await {
+    match timeout(OPEN_TIMEOUT, settled).await {
         Ok(outcome) => outcome,
-        Err(_) => Ok(view.pools.get(name).map(|pool| unopened(&view, pool)).unwrap_or_default()),
+        Err(_) => Ok(view.pools.get(name).map(|pool| pending_members(&view, pool)).unwrap_or_default()),
     }
 }
 
 fn failure(view: &StateView, pool: &Pool) -> Option<String> {
     let failed = pool.status.iter().filter_map(|(node, status)| match status {
-        PoolStatus::Failed { reason } => Some(reported_by(view, *node, reason)),
+        PoolStatus::Failed { reason } => Some(with_member_name(view, *node, reason)),
         PoolStatus::Ready { .. } => None,
     });
     let failed: Vec<String> = failed.collect();
@@ -66,8 +63,8 @@ fn failure(view: &StateView, pool: &Pool) -> Option<String> {
 }
 
 /// Returns the members that have not reported on the pool.
-fn unopened(view: &StateView, pool: &Pool) -> Late {
-    let mut late = Late::default();
+fn pending_members(view: &StateView, pool: &Pool) -> PendingMembers {
+    let mut late = PendingMembers::default();
     for member in view.members.values().filter(|member| !pool.status.contains_key(&member.id)) {
         late.add(member, if view.online(member.id) { "no answer" } else { "offline" });
     }

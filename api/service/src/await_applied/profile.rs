@@ -9,40 +9,41 @@ use basalt_model::profile::Profile;
 use basalt_model::{InstanceName, NodeId, ProjectName, StateView, Version};
 use basalt_port::HostPart;
 
-use super::Late;
+use super::PendingMembers;
 use crate::call::Call;
 use crate::error::Error;
 use crate::members::Errors;
 use crate::wait;
 
-/// Most instances that a response names.
-const NAMED: usize = 10;
+/// Maximum number of instances that a response names.
+const MAX_NAMED_INSTANCES: usize = 10;
 
-/// Instances whose guests do not follow, each with the reason.
-type Found<'a> = BTreeMap<(&'a ProjectName, &'a InstanceName), String>;
+/// Instances to whose guests a change was not applied, each with the reason.
+type InstanceErrors<'a> = BTreeMap<(&'a ProjectName, &'a InstanceName), String>;
 
 impl Call {
-    /// Waits until every running guest that uses a profile follows `version`, which has changed the profile from
-    /// `before`.
+    /// Waits until `version`, which changed a profile from `before`, is applied to every running guest that uses the
+    /// profile.
     ///
     /// # Errors
-    /// A guest cannot follow. The change stays saved.
-    pub(crate) async fn profile_changed(&self, before: &Profile, version: Version) -> Result<Late, Error> {
+    /// The change cannot be applied to a guest. It stays saved.
+    pub(crate) async fn profile_changed(&self, before: &Profile, version: Version) -> Result<PendingMembers, Error> {
         let view = self.latest();
         let users = view.profile_users(&before.project, &before.name).filter(|user| user.runs());
         let users: BTreeMap<String, &Instance> = users.map(|user| (user.id.to_string(), user)).collect();
         let owners: BTreeSet<NodeId> = users.values().filter_map(|user| Some(user.placement.owner()?.0)).collect();
         let is_owner = |member: &Member| owners.contains(&member.id);
-        let (answers, mut late) = self.members_follow(HostPart::Guests, version, is_owner).await;
-        // An older problem of an instance is no failure of this change. Whoever repeats a change asks for all problems.
+        let (answers, mut late) = self.wait_for_members(HostPart::Guests, version, is_owner).await;
+        // An instance's earlier errors are not failures of this change. If the request repeats a change, all errors are
+        // reported.
         let now = view.profiles.get(&(before.project.clone(), before.name.clone()));
         let is_repeated = now.is_some_and(|now| Profile { generation: before.generation, ..now.clone() } == *before);
-        let news = |user: &Instance, why: &str| match self.view.instances.get(&user.id).filter(|_| !is_repeated) {
-            Some(earlier) => wait::without_older(why, earlier, &[]),
-            None => Some(why.to_owned()),
+        let news = |user: &Instance, why: &str| match self.view.instances.get(&user.id) {
+            Some(earlier) if !is_repeated => wait::without_older(why, earlier, &[]),
+            Some(_) | None => Some(why.to_owned()),
         };
-        let mut waiting = Found::new();
-        let mut failed = Found::new();
+        let mut waiting = InstanceErrors::new();
+        let mut failed = InstanceErrors::new();
         for (id, why) in answers.into_iter().flat_map(|(_, errors)| errors) {
             let Some(user) = users.get(&id) else { continue };
             match news(user, &why).filter(|new| !wait::waits_for_start(new)) {
@@ -51,7 +52,7 @@ impl Call {
             };
         }
         if !failed.is_empty() {
-            // Not a refusal: the API would repeat a `PATCH` that got one.
+            // Not `Error::Refused`, because the API retries a `PATCH` that is refused.
             let failed = self.instances(&failed);
             return Err(Error::Internal(format!("the profile is saved, but not applied on: {failed}")));
         }
@@ -62,9 +63,9 @@ impl Call {
     }
 
     /// Names instances with their reasons. Those that the caller may not see are only counted.
-    fn instances(&self, found: &Found<'_>) -> String {
+    fn instances(&self, found: &InstanceErrors<'_>) -> String {
         let here = self.project().ok();
-        let seen = found.iter().filter(|((project, _), _)| self.who.sees(project)).take(NAMED);
+        let seen = found.iter().filter(|((project, _), _)| self.who.sees(project)).take(MAX_NAMED_INSTANCES);
         let mut all: Vec<String> = seen
             .map(|((project, name), why)| {
                 if here.as_ref() == Some(*project) {
@@ -84,7 +85,7 @@ impl Call {
     }
 }
 
-/// Returns the running guests on a member that cannot follow their configuration, by the ids of their instances.
+/// Returns the errors of a member's running guests whose configuration cannot be applied, by instance id.
 pub(crate) fn failures(view: &StateView, node: NodeId) -> Errors {
     let failure = |instance: &Instance| Some((instance.id.to_string(), instance.current_report()?.reason.clone()?));
     view.assigned_to(node).filter(|instance| instance.runs()).filter_map(failure).collect()

@@ -14,16 +14,17 @@ use crate::call::Call;
 /// Addresses by the name of their interface.
 pub(crate) type Addresses = BTreeMap<String, Ipv4Addr>;
 
-/// Returns the addresses of an instance that its configuration does not fix, including those that it waits to get back.
+/// Returns the dynamically assigned addresses of an instance, including former addresses that it is waiting to get
+/// back.
 pub(crate) fn assigned(view: &StateView, instance: &Instance) -> Addresses {
     let ports = port::addressed(view, instance).into_iter().filter(|port| port.fixed.0.is_none());
-    let mut addresses = remembered(&instance.spec);
+    let mut addresses = former_addresses(&instance.spec);
     addresses.extend(ports.filter_map(|port| Some((port.device, port.address?.ipv4?))));
     addresses
 }
 
 /// Returns the addresses that interfaces had before a restore set them aside.
-pub(crate) fn remembered(spec: &Spec) -> Addresses {
+pub(crate) fn former_addresses(spec: &Spec) -> Addresses {
     let address = |device: &String| Some((device.clone(), spec.config.get(&former_ipv4(device))?.parse().ok()?));
     spec.devices.keys().filter_map(address).collect()
 }

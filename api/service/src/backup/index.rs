@@ -1,4 +1,4 @@
-//! The index of a backup file: what LXD, Incus and Basalt have to know to make an instance or a volume of it.
+//! Builds the index of a backup file, from which LXD, Incus and Basalt recreate the instance or volume.
 
 use std::collections::BTreeSet;
 
@@ -66,8 +66,8 @@ pub(crate) fn of(view: &StateView, owner: &Owner, backup: &Backup, pool: &Pool) 
     (index, ids)
 }
 
-/// Describes an instance or a volume as it was at the time of `subject`, for another server. Returns the snapshots that are
-/// described along: those whose time `is_part`, oldest first.
+/// Describes an instance or a volume for another server, with the configuration in `subject`. Also returns the ids of
+/// the included snapshots, oldest first: those whose creation time `is_part` accepts.
 pub(crate) fn describe(
     view: &StateView,
     owner: &Owner,
@@ -97,7 +97,8 @@ pub(crate) fn describe(
 fn of_instance(view: &StateView, found: &Instance, spec: &Spec, snapshots: &[&Snapshot]) -> Config {
     let then = Instance { spec: spec.clone(), ..found.clone() };
     let mut container = render::instance(view, &then);
-    (container.status, container.status_code) = (Status::Stopped.as_str().into(), Status::Stopped.code());
+    container.status = Status::Stopped.as_str().into();
+    container.status_code = Status::Stopped.code();
     container.config.retain(|key, _| is_portable(key));
     container.expanded_config.retain(|key, _| is_portable(key));
     add_root(view, &found.project, spec, &mut container.devices);

@@ -17,7 +17,7 @@ pub(crate) const PROGRESS: &str = "create_from_backup_progress";
 pub struct Arrived(pub Arc<AtomicU64>);
 
 impl Arrived {
-    /// Performs the `work` of an operation on the file, and reports progress.
+    /// Runs `work`, and meanwhile reports the number of received bytes as the progress of the operation.
     pub(crate) async fn reported<T>(&self, handle: &Handle, work: impl Future<Output = T>) -> T {
         let mut work = std::pin::pin!(work);
         loop {

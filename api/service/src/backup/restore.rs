@@ -1,4 +1,4 @@
-//! Makes instances and storage volumes of backups: of files that clients send, and of what backup targets hold.
+//! Restores instances and storage volumes from uploaded backup files and from backup targets.
 //!
 //! ```text
 //!  import, restore, verify --checks--> Restore --propose--> record --deliver: the owner's agent--> instance, volume
@@ -17,18 +17,18 @@ use tokio::sync::oneshot;
 
 use super::addresses::{self, Addresses};
 use super::progress::{Arrived, PROGRESS};
-use super::{ended, size};
-use crate::await_applied::to_the_end;
+use super::{size, wait_for_operation};
+use crate::await_applied::run_to_completion;
 use crate::call::Call;
 use crate::error::Error;
 use crate::operation::Handle;
 use crate::outcome::{self, Outcome};
 use crate::{instance_resource, volume_resource, wait};
 
-/// What a backup is restored as. This member is its owner.
+/// The instance or volume to create from a backup. This member is its owner.
 #[derive(Debug)]
 pub(crate) enum Record {
-    /// With the addresses that it gets back if they are free.
+    /// Includes the saved addresses, which are assigned again if they are free.
     Instance(Box<Instance>, Vec<Snapshot>, Addresses),
     Volume(Box<CustomVolume>, Vec<Snapshot<VolumeSpec>>),
 }
@@ -40,8 +40,8 @@ pub(crate) struct Restore {
 }
 
 impl Restore {
-    /// Makes the record, and starts an operation for the content, even if the client leaves in between: a record must not stay
-    /// without its content. `arrived` says how much of the file has come, if a client sends it.
+    /// Creates the record and starts an operation that restores the content. Both happen even if the client
+    /// disconnects, so that no record is left without content. `arrived` counts the received bytes of an upload.
     pub(crate) async fn start(self, call: Call, arrived: Option<Arrived>) -> Result<Operation, Error> {
         let (new, action, source, project) = match &self.record {
             Record::Instance(made, ..) => {
@@ -53,11 +53,11 @@ impl Restore {
                 (new, "storage-volume-created", volume_resource::url(made), made.project.clone())
             }
         };
-        to_the_end(&call.clone(), async move {
+        run_to_completion(&call.clone(), async move {
             let content = self.propose(&call).await?;
             Ok(call.service.clone().start_operation(new, |handle| async move {
                 content.deliver(&call, &handle, arrived).await?;
-                call.happened(action, source, Some(&project));
+                call.publish_event(action, source, Some(&project));
                 Ok(Map::new())
             }))
         })
@@ -67,10 +67,10 @@ impl Restore {
     /// Like [`Restore::start`] for a file in the body of a request. The response ends the body, so this waits for the operation.
     pub(crate) async fn upload(self, call: Call, arrived: Arrived) -> Outcome {
         let begun = self.start(call.clone(), Some(arrived)).await?;
-        outcome::started(&ended(&call, begun).await)
+        outcome::started(&wait_for_operation(&call, begun).await)
     }
 
-    /// Does all of it within an operation.
+    /// Creates the record and restores the content within an existing operation.
     pub(crate) async fn run(self, call: &Call, handle: &Handle) -> Result<(), Error> {
         self.propose(call).await?.deliver(call, handle, None).await
     }
@@ -93,7 +93,7 @@ impl Restore {
         };
         call.propose(command).await?;
         let (sender, raised) = oneshot::channel();
-        let growth = Growth { spare: size::spare(&call.latest(), id.volume()), raised: sender };
+        let growth = Growth { spare: size::spare_bytes(&call.latest(), id.volume()), raised: sender };
         Ok(Content { id, incoming_volume: file.restore(id.volume(), snapshots, growth), raised, addresses })
     }
 }
@@ -164,7 +164,7 @@ impl Content {
     }
 }
 
-/// Tells the user of a restore that has failed and was undone what to do, if the cause may pass.
+/// Adds the advice to retry to the error of a restore that was rolled back, if the cause may be temporary.
 fn with_remedy(error: Error) -> Error {
     match error {
         Error::Unavailable(why) | Error::Internal(why) => {
@@ -174,7 +174,8 @@ fn with_remedy(error: Error) -> Error {
     }
 }
 
-/// The response may have been sent long ago, and one operation may restore several volumes.
+/// Appends warnings to the operation's metadata, because the response may already have been sent. Earlier warnings are
+/// kept, as one operation may restore several volumes.
 fn add_warnings(handle: &Handle, warnings: Vec<String>) {
     if warnings.is_empty() {
         return;

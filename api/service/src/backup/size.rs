@@ -14,7 +14,7 @@ const MIB: u64 = 1 << 20;
 
 /// Returns the bytes by which the limits of its project let a volume grow; `None` if there are none. The root volume of an
 /// instance has the instance's id.
-pub(crate) fn spare(view: &StateView, id: VolumeId) -> Option<u64> {
+pub(crate) fn spare_bytes(view: &StateView, id: VolumeId) -> Option<u64> {
     let project = view.volume(id)?.project();
     let shares = quota::shares(view, view.projects.get(project)?);
     let left = |resource: Resource| {
@@ -29,7 +29,7 @@ pub(crate) fn spare(view: &StateView, id: VolumeId) -> Option<u64> {
 /// Returns the volumes of a project whose content is still being received.
 fn restores_in<'a>(view: &'a StateView, project: &'a ProjectName) -> impl Iterator<Item = VolumeId> + 'a {
     let instances = view.instances.values().filter(move |found| {
-        let is_pending = !found.made() && found.run.intent != Intent::Deleted;
+        let is_pending = !found.has_root_volume() && found.run.intent != Intent::Deleted;
         found.project == *project && found.spec.origin == instance::Origin::External && is_pending
     });
     let volumes = view.volumes.values().filter(move |found| {
@@ -94,7 +94,7 @@ mod tests {
         let mut spare_of = |volume: CustomVolume| {
             let id = volume.id;
             state.volumes.insert(id, volume);
-            spare(&StateView::new(Version(1), Arc::new(state.clone())), id)
+            spare_bytes(&StateView::new(Version(1), Arc::new(state.clone())), id)
         };
         assert_eq!([spare_of(first), spare_of(second)], [Some(9 * MIB), Some(0)]);
     }

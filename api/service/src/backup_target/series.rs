@@ -8,7 +8,7 @@ use crate::call::Call;
 
 /// Gives the index of a series the current name, pool and project of its instance or volume, if that still exists and
 /// the caller may see it.
-pub(super) fn follow(call: &Call, series: &mut StoredSeries) {
+pub(super) fn apply_current_names(call: &Call, series: &mut StoredSeries) {
     let view = &call.view;
     // A volume that was moved has another id than its series.
     let known = view.series.iter().find(|(_, known)| known.id == series.id);

@@ -1,4 +1,4 @@
-//! Backups in a target: made now, listed, restored, and removed.
+//! Requests that create, list, restore and delete the backups in a backup target.
 
 use basalt_model::command::BackupTargetCommand;
 use basalt_model::{BackupTargetName, Command, InstanceId, SnapshotId, StateView, Timestamp, VolumeId};
@@ -10,7 +10,7 @@ use basalt_types::backup_target as wire;
 use serde_json::Map;
 
 use super::{ROOT, find, series, url, visible, volumes};
-use crate::backup::reported;
+use crate::backup::omission_warnings;
 use crate::call::Call;
 use crate::error::{Error, refuse};
 use crate::instance::import::{self, Purpose, owner};
@@ -18,11 +18,11 @@ use crate::instance::new_instance;
 use crate::operation::New;
 use crate::outcome::{self, Listed, Outcome};
 use crate::volume::find::named;
-use crate::volume::import::checked;
+use crate::volume::import::plan_restore;
 use crate::{saved_disks, volume_resource, wait};
 
-/// Returns the member that has the storage volume of a series, or else had it at its last backup. Empty for an instance, and if
-/// the backup does not say.
+/// Returns the member that owns the storage volume of a series, or else owned it at the last backup. Empty for an
+/// instance, and if the backup does not record it.
 fn location(view: &StateView, series: &StoredSeries) -> String {
     let mut sources = view.series.iter().filter(|(_, known)| known.id == series.id).map(|((volume, _), _)| volume);
     let volume = view.volumes.get(sources.next().unwrap_or(&series.id));
@@ -64,7 +64,7 @@ pub async fn list(call: Call, name: String) -> Listed<wire::StoredBackup> {
     Ok(all.into_iter().map(|(_, shown)| (format!("{ROOT}/{name}/backups/{}", shown.id), shown)).collect())
 }
 
-/// Returns the volume of an instance or a user, with its URL.
+/// Returns the volume id and the URL of the instance or custom volume that the request names.
 fn source(call: &Call, body: &wire::RunPost) -> Result<(VolumeId, String), Error> {
     if body.pool.is_empty() {
         let found = call.instance(&body.name)?;
@@ -77,7 +77,7 @@ fn source(call: &Call, body: &wire::RunPost) -> Result<(VolumeId, String), Error
     Ok((found.id, volume_resource::url(found)))
 }
 
-/// Returns the time of a manual backup. Retention would take one from the first microsecond of a minute for a scheduled one.
+/// Returns the timestamp for a manual backup. It avoids whole minutes, which retention treats as scheduled backups.
 fn manual_time(now: Timestamp) -> Timestamp {
     Timestamp(now.0 + u64::from(now.0.is_multiple_of(MINUTE)))
 }
@@ -110,7 +110,9 @@ pub async fn run(call: Call, name: String, body: wire::RunPost) -> Outcome {
     });
     outcome::warned(
         started,
-        reported(left_out).into_iter().chain(instance.and_then(|found| saved_disks::long_pause(&call.view, found))),
+        omission_warnings(left_out)
+            .into_iter()
+            .chain(instance.and_then(|found| saved_disks::long_pause_warning(&call.view, found))),
     )
 }
 
@@ -133,14 +135,14 @@ pub async fn restore(call: Call, name: String, backup: String, body: wire::Resto
             index.volumes.clear();
         }
         let wanted = import::ImportOptions { project, target, name, pool, purpose: Purpose::Restore, share_disks };
-        let planned = volumes::plan(&call, (&backup_target, false), &wanted, index).await?;
+        let planned = volumes::plan(&call, &backup_target, false, &wanted, index).await?;
         let (instance, snapshots, warnings) = planned.records(&wanted)?;
         let started = Box::pin(planned.start((instance, snapshots, file), call, None)).await?;
         return outcome::warned(outcome::started(&started), warnings);
     }
     let pool = import::pool(&call.view, &project, &pool, &index)?;
     let name = if name.is_empty() { &index.name } else { &name };
-    let (restore, warnings) = checked(&call, &call.pool(pool.as_str())?, name, file, false)?;
+    let (restore, warnings) = plan_restore(&call, &call.pool(pool.as_str())?, name, file, false)?;
     outcome::warned(outcome::started(&restore.start(call, None).await?), warnings)
 }
 

@@ -3,8 +3,8 @@
 //! ```text
 //!  choose --> restore, compared with what was saved --> start: without network and profiles --> runs? --> delete --> Verified
 //! ```
-//! What is made is marked with the number of this member, which deletes it when it starts again after a crash. If this
-//! member is lost, the leader does.
+//! The temporary instance or volume is marked with this member's id, so that the member deletes it when it restarts
+//! after a crash. If the member is lost, the leader deletes it.
 
 use std::time::Duration;
 
@@ -35,10 +35,10 @@ use crate::outcome::{self, Outcome};
 use crate::volume::import::record;
 use crate::wait;
 
-/// How long a guest has to run: one that cannot boot ends at once.
-const TRIAL: Duration = Duration::from_secs(5);
+/// Time for which the restored guest must keep running. A guest that cannot boot stops at once.
+const TRIAL_RUN_TIME: Duration = Duration::from_secs(5);
 
-/// Which backup is tried.
+/// Selects the backup to verify.
 #[derive(Debug)]
 pub(super) enum Choice {
     Id(String),
@@ -47,7 +47,7 @@ pub(super) enum Choice {
     Random,
 }
 
-/// The member that answers restores the backup, so another one gets the whole request.
+/// Verifies a backup. The request is forwarded to the member that is chosen to restore it.
 pub async fn verify(call: Call, name: String, body: wire::VerifyPost) -> Outcome {
     let backup_target = find(&call, &name)?;
     let project = ProjectName::default_project();
@@ -57,7 +57,7 @@ pub async fn verify(call: Call, name: String, body: wire::VerifyPost) -> Outcome
     outcome::started(&start(call, backup_target, choice, body.pool))
 }
 
-/// Starts a trial on this member. `backup` in the metadata of the operation is the id of the backup.
+/// Starts the verification on this member. The operation's metadata has the id of the backup in `backup`.
 pub(super) fn start(mut call: Call, backup_target: BackupTarget, choice: Choice, pool: String) -> Operation {
     // Everything is created in the default project, so that no tenant's quota is used.
     call.parameters.project = None;
@@ -75,7 +75,7 @@ pub(super) fn start(mut call: Call, backup_target: BackupTarget, choice: Choice,
                     series = Some(of.id);
                     handle.metadata("backup", backup.id.clone().into());
                     let what = format!("{} of {}", of.index.name, clock::text(backup.created_at));
-                    (what, attempt(&call, &backup_target, &backup.id, &pool, &handle).await)
+                    (what, verify_backup(&call, &backup_target, &backup.id, &pool, &handle).await)
                 }
                 (None, Choice::Id(_)) => return Err(Error::NotFound("Backup".into())),
                 (None, Choice::Random) => return Err(Error::Refused(format!("the target {name} has no backups yet"))),
@@ -111,7 +111,7 @@ fn choose<'a>(all: &'a [StoredSeries], choice: &Choice) -> Option<(&'a StoredSer
     Some((series, series.backups.last()?))
 }
 
-async fn attempt(
+async fn verify_backup(
     call: &Call,
     backup_target: &BackupTarget,
     id: &str,
@@ -146,8 +146,8 @@ async fn try_instance(
         purpose: import::Purpose::Restore,
         share_disks: false,
     };
-    let index = bare(file.index());
-    let mut planned = plan(call, (backup_target, true), &wanted, index).await?;
+    let index = isolated_index(file.index());
+    let mut planned = plan(call, backup_target, true, &wanted, index).await?;
     planned.volumes.iter_mut().for_each(|volume| make_temporary(&mut volume.record));
     let (mut made, _, _) = import::record(&planned.preview, &wanted, &planned.index)?;
     made.spec.config.insert(instance::VOLATILE_VERIFIES.to_string(), call.me().to_string());
@@ -155,24 +155,24 @@ async fn try_instance(
     let root = (made, Vec::new(), file);
     planned.check(&root)?;
     let restored = planned.restore(root, call, handle).await?;
-    let outcome = runs(call, id).await;
+    let outcome = check_runs(call, id).await;
     let request = call.force_run(id, Intent::Deleted).await?;
     wait::gone(&call.tasks, id, request).await?;
     new_volumes::delete(call, &restored).await?;
     outcome
 }
 
-/// Leaves out what the instance does not need for a trial, and what would reach others: networks, schedules, and disks
-/// that are not in the backup.
-fn bare(index: &Index) -> Index {
-    let mut bare = index.clone();
-    let Some(found) = &mut bare.config.container else { return bare };
+/// Returns the index without the settings that a verification does not need or that would affect others: networks,
+/// schedules, and disks that are not in the backup.
+fn isolated_index(index: &Index) -> Index {
+    let mut isolated = index.clone();
+    let Some(found) = &mut isolated.config.container else { return isolated };
     let is_root = |device: &basalt_types::Map| disk::PATH.text(device) == Some("/");
     found.devices.retain(|_, device| is_root(device));
     found
         .expanded_devices
         .retain(|name, device| is_root(device) || index.volumes.iter().any(|volume| volume.devices.contains(name)));
-    // Guests may need what their profiles say.
+    // Keep the expanded configuration, because the guest may need the settings of its profiles.
     found.config = std::mem::take(&mut found.expanded_config);
     found.profiles.clear();
     found.ephemeral = false;
@@ -187,14 +187,14 @@ fn bare(index: &Index) -> Index {
         instance::SNAPSHOTS_SCHEDULE.name(),
     ];
     found.config.retain(|key, _| !unwanted.contains(&key.as_str()));
-    bare
+    isolated
 }
 
 /// Starts the instance, and checks that it keeps running.
-async fn runs(call: &Call, id: InstanceId) -> Result<(), Error> {
+async fn check_runs(call: &Call, id: InstanceId) -> Result<(), Error> {
     let request = call.force_run(id, Intent::Running).await?;
     wait::settled(&call.tasks, id, request, Phase::Running).await?;
-    tokio::time::sleep(TRIAL).await;
+    tokio::time::sleep(TRIAL_RUN_TIME).await;
     if call.latest().instances.get(&id).is_some_and(Instance::runs) {
         Ok(())
     } else {
@@ -257,7 +257,7 @@ mod tests {
         };
         let mut index = Index::default();
         index.config.container = Some(container);
-        let found = bare(&index).config.container.unwrap();
+        let found = isolated_index(&index).config.container.unwrap();
         assert_eq!(found.expanded_devices, [("root".to_owned(), root)].into());
         assert_eq!(found.config, map(&[("security.nesting", "true")]));
         assert!(found.profiles.is_empty());

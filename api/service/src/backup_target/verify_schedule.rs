@@ -1,7 +1,8 @@
-//! Starts the trial restores that `verify.schedule` requests.
+//! Starts the backup verifications that `verify.schedule` requests.
 //!
-//! Each member tries the backups of its own instances and volumes, one at a time: it is known to have their engine and
-//! pool. A trial is due if none has ended since the last scheduled time, so a missed or interrupted one runs later.
+//! Each member verifies the backups of its own instances and volumes, one at a time, because it is known to have their
+//! engine and pool. A verification is due if none has ended since the last scheduled time, so a missed or interrupted
+//! one runs later.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -20,24 +21,25 @@ use crate::identity::{Identity, Trust};
 use crate::service::Service;
 
 /// Time between two checks of the schedules.
-const PERIOD: Duration = Duration::from_secs(60);
-/// Minutes in which a missed trial is still made up for: a month.
-const LOOK_BACK: u64 = 31 * 24 * 60;
+const CHECK_INTERVAL: Duration = Duration::from_secs(60);
+/// Minutes for which a missed verification stays due: one month.
+const LOOK_BACK_MINUTES: u64 = 31 * 24 * 60;
 
-/// Runs until it is dropped.
+/// Runs the scheduled verifications until the future is dropped.
 pub async fn run(service: Arc<Service>) {
     loop {
-        tokio::time::sleep(PERIOD).await;
+        tokio::time::sleep(CHECK_INTERVAL).await;
         run_due(&service).await;
     }
 }
 
-/// Runs the trials that are due now.
+/// Runs the verifications that are due now.
 pub async fn run_due(service: &Arc<Service>) {
     let me = service.tasks.cluster.standing().me;
     let all = due(&service.latest(), me, clock::now());
     for (target, series) in all {
-        // The previous trial may have taken hours, and without a quorum every one would fail.
+        // Confirm the state again: the previous verification may have taken hours, and each would fail without a
+        // quorum.
         let Ok(view) = service.confirmed().await else { return };
         if !due(&view, me, clock::now()).iter().any(|(other, id)| other.name == target.name && *id == series) {
             continue;
@@ -47,12 +49,12 @@ pub async fn run_due(service: &Arc<Service>) {
         let call = Call { service: Arc::clone(service), who, view, parameters };
         let begun = verify::start(call, target, Choice::NewestOf(series), String::new());
         if let Some(handle) = begun.id.parse().ok().and_then(|id| service.tasks.operations.get(id)) {
-            handle.over().await;
+            handle.wait_until_done().await;
         }
     }
 }
 
-/// Returns the series that this member has to try.
+/// Returns the backup series that this member has to verify now.
 fn due(state: &ClusterState, me: NodeId, now: Timestamp) -> Vec<(BackupTarget, VolumeId)> {
     let mut due = Vec::new();
     if state.members.get(&me).is_none_or(|member| member.duty != Duty::Active) {
@@ -73,7 +75,7 @@ fn due(state: &ClusterState, me: NodeId, now: Timestamp) -> Vec<(BackupTarget, V
 fn last_scheduled(target: &BackupTarget, now: Timestamp) -> Option<Timestamp> {
     let schedule = VERIFY_SCHEDULE.of(&target.config)?;
     let now = now.0 / MINUTE;
-    let mut times = (now.saturating_sub(LOOK_BACK)..=now).rev().map(|minute| Timestamp(minute * MINUTE));
+    let mut times = (now.saturating_sub(LOOK_BACK_MINUTES)..=now).rev().map(|minute| Timestamp(minute * MINUTE));
     times.find(|at| schedule.names(calendar::minute(*at)))
 }
 

@@ -14,23 +14,27 @@ use crate::error::Error;
 /// Finds a target that the caller may read from.
 pub(super) fn target(call: &Call, name: &str) -> Result<BackupTargetName, Error> {
     let found = super::find(call, name).map(|target| target.name);
-    if call.who.full() {
+    if call.who.has_full_access() {
         return found;
     }
     let mut own = call.view.projects.values().filter(|project| call.who.sees(&project.name));
     let is_allowed = own.any(|project| restriction::allows_backup_target(project, name));
-    found.ok().filter(|_| is_allowed).ok_or_else(|| Error::NotFound("Backup target".into()))
+    match found {
+        Ok(target) if is_allowed => Ok(target),
+        Ok(_) | Err(_) => Err(Error::NotFound("Backup target".into())),
+    }
 }
 
 /// Returns the series whose newest backup the caller may restore.
 pub(super) async fn list(call: &Call, target: &BackupTargetName) -> Result<Vec<StoredSeries>, Error> {
     let mut all = call.ports.backup_targets.list(target).await.map_err(|error| redacted(call, target, error))?;
     all.retain(|series| is_visible(call, target, &series.index));
-    all.iter_mut().for_each(|found| series::follow(call, found));
+    all.iter_mut().for_each(|found| series::apply_current_names(call, found));
     Ok(all)
 }
 
-/// Opens a backup. Its own index decides, as an instance may have changed projects within a series.
+/// Opens a backup. Access is decided by the backup's own index, as an instance may have changed projects within a
+/// series.
 pub(super) async fn open(
     call: &Call,
     target: &BackupTargetName,
@@ -47,7 +51,7 @@ pub(super) async fn open(
 }
 
 fn is_visible(call: &Call, target: &BackupTargetName, index: &Index) -> bool {
-    if call.who.full() {
+    if call.who.has_full_access() {
         return true;
     }
     let name = ProjectName::new(index.project()).ok().filter(|name| call.who.sees(name));
@@ -62,9 +66,9 @@ fn missing() -> Error {
     Error::NotFound("Backup".into())
 }
 
-/// The errors of a target name the operator's paths and servers.
+/// Hides the details of an error from restricted clients, because they include the operator's paths and servers.
 fn redacted(call: &Call, target: &BackupTargetName, error: PortError) -> Error {
-    if call.who.full() {
+    if call.who.has_full_access() {
         return error.into();
     }
     if matches!(error, PortError::NotFound(_)) {

@@ -14,7 +14,8 @@ const WITHOUT_VOLUMES: &str = "basalt backup restore --instance-only";
 /// Plans the restore of the volumes that `index` lists.
 pub(super) async fn plan(
     call: &Call,
-    (backup_target, check): (&BackupTargetName, bool),
+    backup_target: &BackupTargetName,
+    check: bool,
     wanted: &ImportOptions,
     index: Index,
 ) -> Result<NewVolumes, Error> {
@@ -23,5 +24,5 @@ pub(super) async fn plan(
         let file = visible::open(call, backup_target, &volume.id, check).await;
         files.push(file.map_err(|error| failed(volume, &error, WITHOUT_VOLUMES))?);
     }
-    NewVolumes::plan(call, wanted, (index, files), WITHOUT_VOLUMES)
+    NewVolumes::plan(call, wanted, index, files, WITHOUT_VOLUMES)
 }

@@ -37,7 +37,7 @@ pub async fn post(call: Call) -> Outcome {
             ))))
         })
         .await?;
-        call.happened("cluster-certificate-updated", "/1.0/cluster/ca".into(), None);
+        call.publish_event("cluster-certificate-updated", "/1.0/cluster/ca".into(), None);
         Ok(Map::new())
     })
 }

@@ -16,18 +16,19 @@ use crate::error::Error;
 /// Returns the members that the instances of `node` go to. `plan` computes the plan for a state.
 ///
 /// # Errors
-/// The plan that was `shown` cannot be carried out any more.
+/// The plan that was `shown` to the client can no longer be executed.
 pub(super) fn planned_members(
     view: &StateView,
     node: NodeId,
     shown: &[Plan],
     plan: impl FnOnce(&StateView) -> Vec<Plan>,
 ) -> Result<PlannedMembers, Error> {
-    let promised = promises(shown);
+    let promised = targets_and_effects(shown);
     let mut planned = PlannedMembers::new();
-    // Below that level, the members cannot be stored: the plan holds only if the scheduler still chooses them.
+    // Older feature levels cannot store the planned members, so the plan holds only if the scheduler still chooses
+    // them.
     if view.feature_level >= LEVEL_11 {
-        for instance in view.living_on(node) {
+        for instance in view.undeleted_instances_on(node) {
             if let Some((to, _)) = promised.get(&(instance.project.as_str(), instance.name.as_str()))
                 && let Some(member) = view.members.values().find(|member| member.name.as_str() == *to)
             {
@@ -36,7 +37,7 @@ pub(super) fn planned_members(
         }
     }
     let current = plan(&with_planned(view, node, planned.clone()));
-    let possible = promises(&current);
+    let possible = targets_and_effects(&current);
     let changed = promised.keys().chain(possible.keys()).find(|name| promised.get(*name) != possible.get(*name));
     match changed {
         Some((project, instance)) => Err(Error::Conflict(format!(
@@ -46,7 +47,7 @@ pub(super) fn planned_members(
     }
 }
 
-/// Returns the state in which the instances of `node` have these members, in place of those of an earlier plan.
+/// Returns a copy of the state in which `planned` replaces the planned target members of the instances on `node`.
 pub(super) fn with_planned(view: &StateView, node: NodeId, planned: PlannedMembers) -> StateView {
     let mut state = ClusterState::clone(view);
     if let Some(member) = state.members.get_mut(&node) {
@@ -55,7 +56,8 @@ pub(super) fn with_planned(view: &StateView, node: NodeId, planned: PlannedMembe
     StateView::new(view.version, Arc::new(state))
 }
 
-/// Returns the target and the fate of each instance, by project and name. Estimates and reasons change with the load.
-fn promises(plans: &[Plan]) -> BTreeMap<(&str, &str), (&str, Guest)> {
+/// Returns the target member and the effect on the guest for each instance, by project and name. Estimates and reasons
+/// are left out, because they change with the load.
+fn targets_and_effects(plans: &[Plan]) -> BTreeMap<(&str, &str), (&str, Guest)> {
     plans.iter().map(|plan| ((plan.project.as_str(), plan.instance.as_str()), (plan.to.as_str(), plan.guest))).collect()
 }

@@ -38,7 +38,7 @@ pub(crate) async fn act(call: Call, member: Member, body: &MemberStatePost) -> O
         "" => return Err(Error::invalid("action", "is missing: evacuate, restore or fence")),
         other => return Err(Error::invalid("action", format!("{other:?} is not one of evacuate, restore, fence"))),
     };
-    reachable(&member)?;
+    check_online(&member)?;
     let planned = match &body.plan {
         Some(shown) => confirmed::planned_members(&call.view, member.id, shown, |view| {
             let plans = plans(view, forecast(&call, view, &member, task), &Live::default());
@@ -53,10 +53,10 @@ pub(crate) async fn act(call: Call, member: Member, body: &MemberStatePost) -> O
     let new = New { description, resources, ..New::default() };
     call.start(new, move |call, handle| async move {
         let work = wait::executed(&call.tasks, member.id, order, &handle);
-        let ended = events::announcing(&call, member.id, work).await;
+        let ended = events::publish_events_until(&call, member.id, work).await;
         handle.metadata("instances", json!(results::of(forecast, &call.view, &call.latest())));
         ended?;
-        call.happened(event, format!("/1.0/cluster/members/{}", member.name), None);
+        call.publish_event(event, format!("/1.0/cluster/members/{}", member.name), None);
         Ok(Map::new())
     })
 }
@@ -72,7 +72,7 @@ pub(crate) async fn plan(call: Call, member: Member, body: &MemberStatePost) -> 
         "restore" => Task::Restore,
         _ => return Err(Error::invalid("action", "only evacuate, restore and fence have a plan")),
     };
-    reachable(&member)?;
+    check_online(&member)?;
     let view = confirmed::with_planned(&call.view, member.id, PlannedMembers::new());
     let forecast = forecast(&call, &view, &member, task);
     let live = call.ports.telemetry.live().await;
@@ -84,7 +84,7 @@ fn plans<'a>(view: &'a StateView, forecast: Vec<Forecast>, live: &Live) -> Vec<(
         let instance = view.instances.get(&reported.id)?;
         let known = render::plan(view, instance, live);
         let known = match reported.guest {
-            Guest::RunsOn if reported.to.is_some() => render::on_its_way(known, instance, live),
+            Guest::RunsOn if reported.to.is_some() => render::with_running_guest(known, instance, live),
             Guest::RunsOn => wire::Plan { guest: wire::Guest::Runs, ..known },
             Guest::Stops => wire::Plan { guest: wire::Guest::Stops, ..known },
             Guest::Down => wire::Plan { guest: wire::Guest::Down, ..known },
@@ -102,7 +102,7 @@ fn forecast(call: &Call, view: &StateView, member: &Member, task: Task) -> Vec<F
     }
 }
 
-fn reachable(member: &Member) -> Result<(), Error> {
+fn check_online(member: &Member) -> Result<(), Error> {
     match member.health {
         Health::Online => Ok(()),
         Health::Offline { .. } => Err(Error::Refused(format!(

@@ -22,10 +22,10 @@ use crate::outcome::{self, Outcome, Shown};
 use crate::render;
 use crate::wait::{self, Fate};
 
-/// The action in requests.
+/// Value of `action` in a request to fence a member.
 pub(crate) const ACTION: &str = "fence";
 
-/// Fences the member, and says in an operation what becomes of its instances.
+/// Fences the member, and starts an operation that reports the failover of its instances.
 ///
 /// # Errors
 /// The member is online, or the plan that was `shown` is out of date.
@@ -43,11 +43,11 @@ pub(crate) async fn act(call: Call, member: Member, shown: Option<&[Plan]>) -> O
         }
         None => PlannedMembers::new(),
     };
-    let lost: Vec<_> = call.view.living_on(member.id).map(|i| (i.id, i.pending.highest_epoch)).collect();
+    let lost: Vec<_> = call.view.undeleted_instances_on(member.id).map(|i| (i.id, i.pending.highest_epoch)).collect();
     let fence = FailoverCommand::Fence { node: member.id, at: clock::now(), planned };
     call.propose(Command::Failover(fence)).await?;
     let url = format!("/1.0/cluster/members/{}", member.name);
-    call.happened("cluster-member-fenced", url.clone(), None);
+    call.publish_event("cluster-member-fenced", url.clone(), None);
     let resources = vec![("cluster-members", url)];
     let new = New { description: "Fencing cluster member", resources, ..New::default() };
     call.start(new, move |call, handle| async move {
@@ -57,7 +57,7 @@ pub(crate) async fn act(call: Call, member: Member, shown: Option<&[Plan]>) -> O
     })
 }
 
-/// Returns what would become of each instance of the member if it were off. It may be online.
+/// Returns the failover plan for each instance of the member, assuming that it is off. The member may still be online.
 pub(crate) async fn plan(call: Call, member: Member) -> Shown<Vec<Plan>> {
     let copies = call.ports.telemetry.standby_copies().await;
     let view = confirmed::with_planned(&call.view, member.id, PlannedMembers::new());
@@ -70,7 +70,7 @@ fn forecast(
     member: &Member,
     mut copies: BTreeMap<InstanceId, Vec<(NodeId, u64)>>,
 ) -> Vec<Plan> {
-    let lost: Vec<&Instance> = view.living_on(member.id).collect();
+    let lost: Vec<&Instance> = view.undeleted_instances_on(member.id).collect();
     copies.extend(basalt_scheduler::shared_copies(view, &lost));
     let mut fenced = fenced_state(call, member);
     let mut fates = Vec::new();
@@ -87,7 +87,7 @@ fn forecast(
     plans(view, member, fates)
 }
 
-/// Returns the state after the member was turned off and fenced, or why the cluster could not get there.
+/// Returns the state after the member is turned off and fenced, or the reason why it could not be fenced.
 fn fenced_state(call: &Call, member: &Member) -> Result<ClusterState, String> {
     let voters = call.tasks.cluster.standing().voters;
     let remaining = voters.iter().filter(|voter| **voter != member.id && call.view.online(**voter)).count();

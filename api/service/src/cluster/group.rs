@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use basalt_model::command::MemberCommand;
 use basalt_model::level::LEVEL_11;
-use basalt_model::member::{EVERYBODY, Group};
+use basalt_model::member::{DEFAULT_GROUP, Group};
 use basalt_model::{Command, GroupName, MemberName, keys};
 use basalt_types::Map;
 use basalt_types::cluster as wire;
@@ -16,8 +16,8 @@ use crate::outcome::{self, Listed, Outcome, Shown};
 use crate::{etag, spec};
 
 fn everybody(call: &Call) -> Option<wire::Group> {
-    call.view.means_everybody(EVERYBODY).then(|| wire::Group {
-        name: EVERYBODY.into(),
+    call.view.is_implicit_default_group(DEFAULT_GROUP).then(|| wire::Group {
+        name: DEFAULT_GROUP.into(),
         description: "Every member".to_owned(),
         members: call.view.members.values().map(|member| member.name.to_string()).collect(),
         config: Some(Map::new()),
@@ -25,7 +25,7 @@ fn everybody(call: &Call) -> Option<wire::Group> {
 }
 
 fn members(call: &Call, group: &GroupName) -> Vec<String> {
-    let has_all = call.view.means_everybody(group.as_str());
+    let has_all = call.view.is_implicit_default_group(group.as_str());
     let members = call.view.members.values().filter(|member| has_all || member.groups.contains(group));
     members.map(|m| m.name.to_string()).collect()
 }
@@ -41,11 +41,13 @@ fn show(call: &Call, group: &Group) -> wire::Group {
 
 /// Returns a group to update. The first update of the default group stores it.
 pub(super) fn find_to_update(call: &Call, name: &str) -> Result<Group, Error> {
-    if !call.view.means_everybody(name) {
+    if !call.view.is_implicit_default_group(name) {
         return find(call, name);
     }
     if call.view.feature_level < LEVEL_11 {
-        return Err(Error::Refused(format!("the group {EVERYBODY} cannot be changed yet: upgrade all members first")));
+        return Err(Error::Refused(format!(
+            "the group {DEFAULT_GROUP} cannot be changed yet: upgrade all members first"
+        )));
     }
     let name = GroupName::new(name).map_err(|error| Error::invalid("name", error))?;
     Ok(Group { name, description: "Default cluster group".to_owned(), config: Map::new() })
@@ -53,9 +55,9 @@ pub(super) fn find_to_update(call: &Call, name: &str) -> Result<Group, Error> {
 
 /// Returns a stored group.
 fn find(call: &Call, name: &str) -> Result<Group, Error> {
-    if call.view.means_everybody(name) {
+    if call.view.is_implicit_default_group(name) {
         return Err(Error::Refused(format!(
-            "the group {EVERYBODY} contains every member, and cannot be renamed or deleted"
+            "the group {DEFAULT_GROUP} contains every member, and cannot be renamed or deleted"
         )));
     }
     let missing = || Error::NotFound("Cluster group".into());
@@ -98,7 +100,7 @@ pub async fn create(call: Call, body: wire::Group) -> Outcome {
         call.propose(Command::Member(update)).await?;
     }
     let location = format!("/1.0/cluster/groups/{name}");
-    call.happened("cluster-group-created", location.clone(), None);
+    call.publish_event("cluster-group-created", location.clone(), None);
     outcome::created(&location)
 }
 
@@ -128,7 +130,7 @@ async fn update(
     config.iter().try_for_each(|config| spec::check(&call.view, keys::group::TABLE, config))?;
     let update = MemberCommand::UpdateGroup { name: group.name.clone(), description, members, config };
     call.propose(Command::Member(update)).await?;
-    call.happened("cluster-group-updated", format!("/1.0/cluster/groups/{}", group.name), None);
+    call.publish_event("cluster-group-updated", format!("/1.0/cluster/groups/{}", group.name), None);
     outcome::done()
 }
 
@@ -137,13 +139,13 @@ pub async fn rename(call: Call, name: String, body: Rename) -> Outcome {
     let to = GroupName::new(body.name).map_err(|e| Error::invalid("name", e))?;
     let location = format!("/1.0/cluster/groups/{to}");
     call.propose(Command::Member(MemberCommand::RenameGroup { name: group.name, to })).await?;
-    call.happened("cluster-group-renamed", location.clone(), None);
+    call.publish_event("cluster-group-renamed", location.clone(), None);
     outcome::created(&location)
 }
 
 pub async fn delete(call: Call, name: String) -> Outcome {
     let group = find(&call, &name)?;
     call.propose(Command::Member(MemberCommand::RemoveGroup(group.name))).await?;
-    call.happened("cluster-group-deleted", format!("/1.0/cluster/groups/{name}"), None);
+    call.publish_event("cluster-group-deleted", format!("/1.0/cluster/groups/{name}"), None);
     outcome::done()
 }

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use basalt_model::command::{IdentityCommand, MemberCommand};
 use basalt_model::identity::{Grant, Token};
-use basalt_model::member::{Duty, EVERYBODY, Group, Health, Member, Role};
+use basalt_model::member::{DEFAULT_GROUP, Duty, Group, Health, Member, Role};
 use basalt_model::port::Standing;
 use basalt_model::warning::{Status, Warning};
 use basalt_model::{ClusterState, Command, GroupName, MemberName, PoolName, TokenId, keys};
@@ -23,7 +23,7 @@ use crate::outcome::{self, Listed, Outcome, Shown};
 use crate::{etag, spec, token, token_operation};
 
 /// Roles computed from the state of the Raft group. Users can neither assign nor remove them.
-const COMPUTED: [&str; 3] = ["database", "database-leader", "database-standby"];
+const COMPUTED_ROLES: [&str; 3] = ["database", "database-leader", "database-standby"];
 
 fn roles(call: &Call, member: &Member) -> Vec<String> {
     let standing = call.tasks.cluster.standing();
@@ -44,7 +44,7 @@ fn roles(call: &Call, member: &Member) -> Vec<String> {
 
 /// Returns the requested roles that users can assign, without the computed ones.
 fn given_roles(asked: &[String]) -> Result<BTreeSet<Role>, Error> {
-    let ours = asked.iter().filter(|name| !COMPUTED.contains(&name.as_str()));
+    let ours = asked.iter().filter(|name| !COMPUTED_ROLES.contains(&name.as_str()));
     let role = |name: &String| {
         Role::named(name).ok_or_else(|| {
             let known: Vec<&str> = Role::ALL.into_iter().map(Role::as_str).collect();
@@ -55,16 +55,16 @@ fn given_roles(asked: &[String]) -> Result<BTreeSet<Role>, Error> {
 }
 
 /// Returns a computed role that `asked` adds or omits, if there is one.
-fn touched<'a>(shown: &'a [String], asked: &'a [String]) -> Option<&'a str> {
+fn changed_computed_role<'a>(shown: &'a [String], asked: &'a [String]) -> Option<&'a str> {
     let in_one = |name: &&&str| {
         let has = |all: &[String]| all.iter().any(|role| role == **name);
         has(shown) != has(asked)
     };
-    COMPUTED.iter().find(in_one).copied()
+    COMPUTED_ROLES.iter().find(in_one).copied()
 }
 
 /// Returns the status of a member, and a sentence about it.
-fn condition(state: &ClusterState, member: &Member) -> (&'static str, String) {
+fn status_and_message(state: &ClusterState, member: &Member) -> (&'static str, String) {
     let (status, usual) = match (member.health, member.duty) {
         (Health::Offline { since }, _) => ("Offline", format!("No heartbeat since {}", clock::text(since))),
         (Health::Online, Duty::Evacuated) => {
@@ -76,7 +76,7 @@ fn condition(state: &ClusterState, member: &Member) -> (&'static str, String) {
         }
         (Health::Online, Duty::Active) => ("Online", "Fully operational".into()),
     };
-    // The leader may hear from a member that it cannot call.
+    // The leader may receive heartbeats from a member that it cannot connect to.
     let cause = member.unreachable();
     let open = |warning: &&Warning| warning.cause == cause && warning.status != Status::Resolved;
     let one_way = state.warnings.values().find(open).map(|warning| warning.message.clone());
@@ -87,7 +87,8 @@ fn condition(state: &ClusterState, member: &Member) -> (&'static str, String) {
     }
 }
 
-/// Returns the condition of another member that may have failed unnoticed: only a leader with a quorum records that.
+/// Returns the status `Unknown` for another member if this one has lost the quorum: only a leader with a quorum records
+/// failures, so the recorded status may be stale.
 fn unknown(state: &ClusterState, standing: &Standing, member: &Member) -> Option<(&'static str, String)> {
     let threshold = Duration::from_secs(keys::cluster::OFFLINE_THRESHOLD.of(&state.config));
     let is_cut_off = standing.stale && standing.last_contact.is_none_or(|silence| silence >= threshold);
@@ -98,7 +99,7 @@ fn unknown(state: &ClusterState, standing: &Standing, member: &Member) -> Option
 fn show(call: &Call, member: &Member) -> wire::Member {
     let roles = roles(call, member);
     let unknown = unknown(&call.view, &call.tasks.cluster.standing(), member);
-    let (status, message) = unknown.unwrap_or_else(|| condition(&call.view, member));
+    let (status, message) = unknown.unwrap_or_else(|| status_and_message(&call.view, member));
     wire::Member {
         server_name: member.name.to_string(),
         url: format!("https://{}", member.announced.api_address),
@@ -119,7 +120,7 @@ fn show(call: &Call, member: &Member) -> wire::Member {
 }
 
 fn groups(call: &Call, member: &Member) -> Vec<String> {
-    let everybody = call.view.means_everybody(EVERYBODY).then(|| EVERYBODY.to_owned());
+    let everybody = call.view.is_implicit_default_group(DEFAULT_GROUP).then(|| DEFAULT_GROUP.to_owned());
     everybody.into_iter().chain(member.groups.iter().map(ToString::to_string)).collect()
 }
 
@@ -154,7 +155,7 @@ pub async fn invite(call: Call, body: wire::MemberName) -> Outcome {
         expires_at: now.plus_secs(keys::cluster::JOIN_TOKEN_EXPIRY.of(&call.view.config)),
     };
     call.propose(Command::Identity(IdentityCommand::AddToken(made.clone()))).await?;
-    call.happened("cluster-token-created", "/1.0/cluster/members".into(), None);
+    call.publish_event("cluster-token-created", "/1.0/cluster/members".into(), None);
     outcome::started(&token_operation::token_operation(&call, &made, Some(&secret)))
 }
 
@@ -184,12 +185,12 @@ async fn update(
     call.check_tag(|| tag(member))?;
     spec::check_new(&call.view, keys::member::TABLE, &config, &member.config)?;
     let roles = body.roles.as_deref().map_or_else(|| Ok(member.roles.clone()), given_roles)?;
-    let omits_everybody = call.view.means_everybody(EVERYBODY)
-        && body.groups.as_ref().is_some_and(|asked| !asked.iter().any(|name| name == EVERYBODY));
+    let omits_everybody = call.view.is_implicit_default_group(DEFAULT_GROUP)
+        && body.groups.as_ref().is_some_and(|asked| !asked.iter().any(|name| name == DEFAULT_GROUP));
     let groups: BTreeSet<GroupName> = groups
         .into_iter()
-        // In a stock cluster every member is in this group, and clients may send it back.
-        .filter(|name| !call.view.means_everybody(name))
+        // In LXD and Incus every member is in the default group, and clients may send that back.
+        .filter(|name| !call.view.is_implicit_default_group(name))
         .map(|g| GroupName::new(g).map_err(|e| Error::invalid("groups", e)))
         .collect::<Result<_, _>>()?;
     let keep = |given: Option<String>, present: &str| match given {
@@ -209,13 +210,13 @@ async fn update(
     // Clients send back the roles that they were shown, and the computed ones may have changed since. A difference in
     // computed roles is intended only if the request changes nothing else.
     if let (true, Some(asked)) = (wanted == *member && !omits_everybody, &body.roles)
-        && let Some(role) = touched(&self::roles(call, member), asked)
+        && let Some(role) = changed_computed_role(&self::roles(call, member), asked)
     {
         let why = format!("{role:?} cannot be assigned or removed: the cluster chooses its voters and leader");
         return Err(Error::invalid("roles", why));
     }
     if omits_everybody {
-        let Group { name, description, .. } = super::group::find_to_update(call, EVERYBODY)?;
+        let Group { name, description, .. } = super::group::find_to_update(call, DEFAULT_GROUP)?;
         let store = MemberCommand::UpdateGroup { name, description, members: None, config: None };
         call.propose(Command::Member(store)).await?;
     }
@@ -228,7 +229,7 @@ async fn update(
         roles: (wanted.roles != member.roles).then_some(wanted.roles),
     };
     call.propose(Command::Member(update)).await?;
-    call.happened("cluster-member-updated", format!("/1.0/cluster/members/{}", member.name), None);
+    call.publish_event("cluster-member-updated", format!("/1.0/cluster/members/{}", member.name), None);
     outcome::done()
 }
 
@@ -237,7 +238,7 @@ pub async fn rename(call: Call, name: String, body: wire::MemberName) -> Outcome
     let to = MemberName::new(body.server_name).map_err(|e| Error::invalid("server_name", e))?;
     let location = format!("/1.0/cluster/members/{to}");
     call.propose(Command::Member(MemberCommand::Rename { id: member.id, name: to })).await?;
-    call.happened("cluster-member-renamed", location.clone(), None);
+    call.publish_event("cluster-member-renamed", location.clone(), None);
     outcome::created(&location)
 }
 
@@ -258,7 +259,7 @@ pub async fn delete(call: Call, name: String) -> Outcome {
             call.trace_volume("deleted-with-member", volume);
         }
     }
-    call.happened("cluster-member-removed", format!("/1.0/cluster/members/{}", member.name), None);
+    call.publish_event("cluster-member-removed", format!("/1.0/cluster/members/{}", member.name), None);
     outcome::done()
 }
 
@@ -326,19 +327,19 @@ mod tests {
     fn the_message_names_the_direction_that_fails() {
         let mut state = ClusterState { feature_level: 2, ..ClusterState::default() };
         let member = testing::member(NodeId(2), "node2");
-        assert_eq!(condition(&state, &member), ("Online", "Fully operational".into()));
+        assert_eq!(status_and_message(&state, &member), ("Online", "Fully operational".into()));
         let id = WarningId(uuid::Uuid::from_u128(1));
         let at = Timestamp(1);
         let message = "node1 cannot reach 127.0.0.2:8444; heartbeats arrive".to_owned();
         let raise = WarningCommand::Raise { id, cause: member.unreachable(), message: message.clone(), at };
         state.apply(&Command::Warning(raise)).unwrap();
-        assert_eq!(condition(&state, &member), ("Online", message.clone()));
+        assert_eq!(status_and_message(&state, &member), ("Online", message.clone()));
         let offline = Member { health: Health::Offline { since: at }, ..member.clone() };
-        assert_eq!(condition(&state, &offline), ("Offline", message));
+        assert_eq!(status_and_message(&state, &offline), ("Offline", message));
         state.apply(&Command::Warning(WarningCommand::Resolve { id, at })).unwrap();
-        assert_eq!(condition(&state, &member), ("Online", "Fully operational".into()));
+        assert_eq!(status_and_message(&state, &member), ("Online", "Fully operational".into()));
         state.failover.fenced.insert(member.id, Timestamp(2_000_000));
-        let (status, message) = condition(&state, &offline);
+        let (status, message) = status_and_message(&state, &offline);
         assert!(status == "Offline" && message.starts_with("No heartbeat since 1970-"), "{message}");
         assert!(message.ends_with("; fenced at 1970-01-01T00:00:02Z"), "{message}");
     }
@@ -369,7 +370,7 @@ mod tests {
         let state = ClusterState::default();
         let order = Order { task: Task::Evacuate(Mode::Own), at: Timestamp(1) };
         let member = testing::member(NodeId(2), "node2");
-        let shown = |order| condition(&state, &Member { duty: Duty::Evacuated, order, ..member.clone() });
+        let shown = |order| status_and_message(&state, &Member { duty: Duty::Evacuated, order, ..member.clone() });
         assert_eq!(shown(Some(order)), ("Evacuated", "Its instances are still being moved or stopped".into()));
         assert_eq!(shown(None), ("Evacuated", "Unavailable due to maintenance".into()));
     }

@@ -17,16 +17,16 @@ use crate::operation::{Handle, New};
 use crate::outcome::{self, Outcome, Shown};
 use crate::render::{self, Live};
 
-/// Shortest time over which the use of CPUs counts, in microseconds. A guest that starts needs far more of them than later,
-/// and each move of a container is a start: what has just come would go back at once.
-const SETTLED: u64 = 5 * 60 * 1_000_000;
+/// Minimum period over which CPU usage is averaged, in microseconds. A guest uses far more CPU while it starts, and
+/// every move restarts a container, so a container that has just moved would otherwise be moved back at once.
+const MIN_CPU_WINDOW_MICROS: u64 = 5 * 60 * 1_000_000;
 
 pub async fn get(call: Call) -> Shown<Vec<Plan>> {
     call.on_leader()?;
     let live = call.ports.telemetry.live().await;
     let plan = |step: Step| {
         let instance = call.view.instances.get(&step.id)?;
-        let plan = render::on_its_way(render::plan(&call.view, instance, &live), instance, &live);
+        let plan = render::with_running_guest(render::plan(&call.view, instance, &live), instance, &live);
         Some((instance, Plan { to: render::member(&call.view, Some(step.to)), ..plan }))
     };
     let plans = steps(&call, &live)?.into_iter().filter_map(plan).collect();
@@ -45,7 +45,7 @@ pub async fn post(call: Call, body: RebalancePost) -> Outcome {
         let mut moved = 0;
         let mut failed = Vec::new();
         for (at, step) in steps.iter().enumerate() {
-            handle.completed();
+            handle.allow_cancel();
             match execute(&call, *step, &format!("{} of {}", at + 1, steps.len()), &handle).await {
                 Ok(true) => moved += 1,
                 Ok(false) => {}
@@ -60,13 +60,17 @@ pub async fn post(call: Call, body: RebalancePost) -> Outcome {
     })
 }
 
-/// Converts a move that a client was shown.
+/// Converts an entry of the plan that a client was shown into a step.
 fn planned_step(view: &ClusterState, plan: &Plan) -> Result<Step, Error> {
     let outdated = || Error::Conflict(format!("the plan is out of date for {}: review the new one", plan.instance));
     let from = view.members.values().find(|member| member.name.as_str() == plan.from).ok_or_else(outdated)?;
     let to = view.members.values().find(|member| member.name.as_str() == plan.to).ok_or_else(outdated)?;
     let is_named = |found: &&Instance| found.name.as_str() == plan.instance && found.project.as_str() == plan.project;
-    let instance = view.living_on(from.id).find(is_named).filter(|found| found.can_move_live()).ok_or_else(outdated)?;
+    let instance = view
+        .undeleted_instances_on(from.id)
+        .find(is_named)
+        .filter(|found| found.can_move_live())
+        .ok_or_else(outdated)?;
     if from.id == to.id {
         return Err(Error::invalid("plan", format!("{} is on {} already", plan.instance, plan.to)));
     }
@@ -84,11 +88,11 @@ fn steps(call: &Call, live: &Live) -> Result<Vec<Step>, Error> {
     Ok(basalt_scheduler::rebalance(&call.view, &call.loads(), &usage))
 }
 
-/// Returns what a guest needs: its memory without files that it may not read again, which its host counts as free, and the
-/// CPUs that it has kept busy since its start, on average.
+/// Returns the resource usage of a guest: its memory without the inactive page cache, which the host counts as free,
+/// and its average CPU usage since it started.
 fn usage(live: &LiveState) -> Usage {
     let cache = live.memory_parts.get("inactive_file").copied().unwrap_or_default();
-    let micros = clock::now().0.saturating_sub(live.started_at.0).max(SETTLED);
+    let micros = clock::now().0.saturating_sub(live.started_at.0).max(MIN_CPU_WINDOW_MICROS);
     Usage { memory: live.memory.saturating_sub(cache), cpus: live.cpu_ns as f64 / 1000.0 / micros as f64 }
 }
 
@@ -104,7 +108,7 @@ async fn execute(call: &Call, step: Step, count: &str, handle: &Handle) -> Resul
     let cannot = |why: Reason| Error::Refused(format!("{}: {} can no longer accept it: {why}", instance.name, to.name));
     fits(&view, &call.loads(), &Request::of(&view, instance), to.id).map_err(cannot)?;
     let failed = |why: Error| Error::Refused(format!("{}: {why}", instance.name));
-    migrate::shift(call, instance, to.id, handle).await.map_err(failed)?;
+    migrate::move_running(call, instance, to.id, handle).await.map_err(failed)?;
     Ok(true)
 }
 

@@ -1,4 +1,4 @@
-//! Scheduled backups that are overdue, damaged or were never verified. Those that have failed have warnings.
+//! Findings about scheduled backups that are overdue, damaged or unverified. Failed backups are reported as warnings.
 
 use basalt_model::backup_target::BackupTarget;
 use basalt_model::keys::backup_target::VERIFY_SCHEDULE;
@@ -47,13 +47,13 @@ fn overdue(state: &ClusterState, now: Timestamp) -> Vec<Finding> {
     found
 }
 
-/// Reports the targets in which their checks have found damage. A restore may find it without a trial.
+/// Reports a target that has damaged backups. A restore can detect damage even if no verification has run.
 fn damaged(state: &ClusterState, target: &BackupTarget) -> Option<Finding> {
     let name = &target.name;
     let count = state.damaged_backups(name);
     let remedy =
         format!("check the storage of the target, then delete what `basalt backup list {name}` shows as damaged");
-    // A failed trial has its own warning.
+    // A failed verification has its own warning.
     let is_news = count > 0 && state.failed_trials(target).is_empty();
     is_news
         .then(|| Finding::new(ERROR, "backups", format!("{count} of the backups in {name} cannot be restored"), remedy))

@@ -45,7 +45,7 @@ pub fn complete(
     let guests = guests(state, &mut secrets);
     let network = |one: &Network| json!({"name": one.name, "project": one.project, "type": one.kind.as_str(), "config": secrets.shown(&one.config)});
     let networks: Value = state.networks.values().map(network).collect();
-    // Only now are all secrets known.
+    // Free text is scrubbed last, because the steps above collect the secrets.
     for finding in &mut checkup.findings {
         finding.what = secrets.scrub(&finding.what);
     }

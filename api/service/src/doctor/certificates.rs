@@ -5,7 +5,7 @@ use basalt_types::diagnosis::Finding;
 use basalt_types::doctor::{ERROR, WARNING};
 
 /// Seconds before its end from which a certificate is reported: 30 days.
-const NOTICE: u64 = 30 * 86_400;
+const EXPIRY_NOTICE_SECS: u64 = 30 * 86_400;
 
 pub(crate) fn expiring(state: &ClusterState, now: Timestamp) -> Vec<Finding> {
     let check = |pem: &str, name: &str, severity: &str, remedy: &str| {
@@ -15,7 +15,7 @@ pub(crate) fn expiring(state: &ClusterState, now: Timestamp) -> Vec<Finding> {
         let day = until.to_datetime().date();
         let (severity, verb) = if end < now.secs() { (severity, "expired") } else { (WARNING, "expires") };
         let what = format!("{name} {verb} on {day}");
-        (end < now.secs() + NOTICE).then(|| Finding::new(severity, "certificates", what, remedy))
+        (end < now.secs() + EXPIRY_NOTICE_SECS).then(|| Finding::new(severity, "certificates", what, remedy))
     };
     let mut found = Vec::new();
     let remedy = "run `basalt cluster update-certificate CERTIFICATE KEY`, and add the remote again on each client";

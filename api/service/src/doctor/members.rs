@@ -8,18 +8,18 @@ use basalt_model::{ClusterState, NodeId, Timestamp};
 use basalt_types::diagnosis::Finding;
 use basalt_types::doctor::{Checkup, ERROR, Examined, NOTE, WARNING};
 
-/// Differences between clocks, in microseconds, from which they are reported. The second is a step of one-time codes.
-const SKEW: u64 = 1_000_000;
-const HARMFUL_SKEW: u64 = 30_000_000;
-/// Most instances that one finding names.
-const NAMED: usize = 5;
+/// Clock skews in microseconds that are reported as a warning and as an error. The second is one TOTP time step.
+const WARNING_SKEW: u64 = 1_000_000;
+const ERROR_SKEW: u64 = 30_000_000;
+/// Maximum number of instances that one finding names.
+const MAX_NAMED_INSTANCES: usize = 5;
 
-/// What a member has answered when it was asked to check its host.
+/// A member's response to the request to check its host.
 #[derive(Debug, Clone)]
 pub enum Answer {
-    /// Its result, with the times of the request and of the response on the clock of the member that has asked.
+    /// The result, with the times of the request and the response on the clock of the requesting member.
     Checked { checkup: Checkup, sent: Timestamp, received: Timestamp },
-    /// It has not answered, for this reason.
+    /// The member has not answered, for this reason.
     Missing(String),
 }
 
@@ -37,7 +37,7 @@ pub(crate) fn merge(state: &ClusterState, answers: &Answers, all: &mut Checkup) 
             }
             Answer::Missing(why) => {
                 let member = state.members.values().find(|member| member.name.as_str() == name);
-                let guests = member.map(|member| fate_of_guests(state, member.id)).unwrap_or_default();
+                let guests = member.map(|member| describe_instances(state, member.id)).unwrap_or_default();
                 let what = format!("the member does not answer: {why}{guests}");
                 let remedy = if member.is_some_and(|member| state.is_fenced(member.id)) {
                     "it is fenced: start its host again, or remove it with `basalt cluster remove --force`"
@@ -52,7 +52,7 @@ pub(crate) fn merge(state: &ClusterState, answers: &Answers, all: &mut Checkup) 
 }
 
 /// Says which instances of a silent member were taken over, and which are still on it.
-fn fate_of_guests(state: &ClusterState, node: NodeId) -> String {
+fn describe_instances(state: &ClusterState, node: NodeId) -> String {
     let was_taken_over = |instance: &&Instance| {
         instance
             .pending
@@ -61,7 +61,7 @@ fn fate_of_guests(state: &ClusterState, node: NodeId) -> String {
             .is_some_and(|placed| placed.cause == Cause::Failover && placed.from == Some(node))
     };
     let taken_over = names(state.instances.values().filter(was_taken_over));
-    let left = names(state.living_on(node).filter(|instance| instance.is_to_run()));
+    let left = names(state.undeleted_instances_on(node).filter(|instance| instance.is_to_run()));
     let taken_over = taken_over.map(|names| format!("; other members have taken over {names}"));
     let left = left.map(|names| format!("; still on it, and possibly down: {names}"));
     taken_over.into_iter().chain(left).collect()
@@ -70,8 +70,8 @@ fn fate_of_guests(state: &ClusterState, node: NodeId) -> String {
 fn names<'a>(instances: impl Iterator<Item = &'a Instance>) -> Option<String> {
     let mut all: Vec<&str> = instances.map(|instance| instance.name.as_str()).collect();
     all.sort_unstable();
-    let others = all.len().saturating_sub(NAMED);
-    all.truncate(NAMED);
+    let others = all.len().saturating_sub(MAX_NAMED_INSTANCES);
+    all.truncate(MAX_NAMED_INSTANCES);
     let rest = if others > 0 { format!(" and {others} more") } else { String::new() };
     (!all.is_empty()).then(|| all.join(", ") + &rest)
 }
@@ -101,17 +101,17 @@ fn releases(state: &ClusterState) -> Option<Finding> {
     (releases.len() > 1).then(|| Finding::new(WARNING, "releases", what, remedy))
 }
 
-/// Reports only the difference that the time in transit cannot explain.
+/// Reports a member's clock skew, counting only the part that network latency cannot explain.
 fn skew(answer: &Answer) -> Option<Finding> {
     let Answer::Checked { checkup, sent, received } = answer else { return None };
     let host = checkup.hosts.values().next()?;
     let ahead = host.ended.saturating_sub(received.0);
     let behind = sent.0.saturating_sub(host.began);
     let (skew, direction) = if ahead > behind { (ahead, "ahead of") } else { (behind, "behind") };
-    let severity = if skew >= HARMFUL_SKEW { ERROR } else { WARNING };
+    let severity = if skew >= ERROR_SKEW { ERROR } else { WARNING };
     let what = format!("its clock is at least {} s {direction} that of the member that was asked", skew / 1_000_000);
     let remedy = "run `timedatectl set-ntp true` on all members: logins, tokens and schedules depend on the time";
-    (skew >= SKEW).then(|| Finding::new(severity, "clocks", what, remedy))
+    (skew >= WARNING_SKEW).then(|| Finding::new(severity, "clocks", what, remedy))
 }
 
 fn ports(hosts: &BTreeMap<String, Examined>, answers: &Answers) -> Vec<Finding> {

@@ -139,13 +139,16 @@ fn open_warnings_are_findings() {
     bed.expect(&["note [pools]"]);
     bed.warn(Kind::PoolFilling, Status::Resolved, "full");
     bed.expect(&[]);
-    for number in 0..LISTED + 3 {
+    for number in 0..MAX_LISTED_FINDINGS + 3 {
         let mut pool = testing::pool(&format!("p{number}"));
         pool.status.insert(NodeId(1), PoolStatus::Failed { reason: "no disk".into() });
         bed.state.pools.insert(pool.name.clone(), pool);
     }
     let findings = bed.checkup().findings;
-    assert!(findings.len() == LISTED + 1 && findings[LISTED].what.starts_with("3 more"), "{findings:?}");
+    assert!(
+        findings.len() == MAX_LISTED_FINDINGS + 1 && findings[MAX_LISTED_FINDINGS].what.starts_with("3 more"),
+        "{findings:?}"
+    );
 }
 
 #[test]

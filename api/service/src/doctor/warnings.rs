@@ -24,11 +24,11 @@ const CHECKS: &[(&str, &[Kind], &str)] = &[
     ("certificates", &[Kind::WebCertificate], "see web-address.md"),
 ];
 
-/// The same for all other types.
-const OTHER: (&str, &str) = ("warnings", "remove the cause, or accept it: see `basalt warning list`");
+/// The check and the remedy for all other types of warnings.
+const DEFAULT_CHECK: (&str, &str) = ("warnings", "remove the cause, or accept it: see `basalt warning list`");
 
 pub(crate) fn open(state: &ClusterState, standing: &Standing, answers: &Answers, now: Timestamp) -> Vec<Finding> {
-    // Without a quorum nothing is recorded, so what follows from the state is derived again.
+    // Without a quorum no warnings are recorded, so they are also derived from the state here.
     let derived = causes(state, &standing.voters, now);
     let mut all: BTreeMap<&Cause, (&String, Status)> =
         derived.iter().map(|(cause, message)| (cause, (message, Status::New))).collect();
@@ -45,7 +45,7 @@ pub(crate) fn open(state: &ClusterState, standing: &Standing, answers: &Answers,
             _ => WARNING,
         };
         let known = CHECKS.iter().find(|(_, kinds, _)| kinds.contains(&cause.kind));
-        let (check, remedy) = known.map_or(OTHER, |(check, _, remedy)| (*check, *remedy));
+        let (check, remedy) = known.map_or(DEFAULT_CHECK, |(check, _, remedy)| (*check, *remedy));
         let project = cause.project.as_ref().map(ProjectName::suffix).unwrap_or_default();
         let object = cause.entity.trim_start_matches("/1.0/");
         let what = format!("{} ({object}{project}): {message}", cause.kind.as_str());

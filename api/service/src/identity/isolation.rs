@@ -27,10 +27,10 @@ async fn is_isolated(cluster: &dyn Cluster) -> bool {
     timeout(ELECTION_TIME, confirmed).await.is_err()
 }
 
-/// Checks that this member can still vouch for the rights of a remote caller.
+/// Checks that this member's knowledge of a remote caller's rights is recent enough.
 ///
 /// # Errors
-/// It has had no leader for too long.
+/// The member has had no leader for too long.
 pub async fn check(cluster: &dyn Cluster) -> Result<(), Error> {
     if is_isolated(cluster).await {
         return Err(Error::Unavailable(
@@ -43,7 +43,7 @@ pub async fn check(cluster: &dyn Cluster) -> Result<(), Error> {
 }
 
 /// Waits until [`check`] fails.
-pub(super) async fn begun(cluster: &dyn Cluster) {
+pub(super) async fn wait_until_isolated(cluster: &dyn Cluster) {
     while !is_isolated(cluster).await {
         sleep(POLL_INTERVAL).await;
     }

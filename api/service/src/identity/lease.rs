@@ -14,10 +14,10 @@ use super::local_login::{self, LocalLogin};
 use super::{ForwardedIdentity, Identity, Protocol, Trust, isolation};
 
 /// Interval at which a stream checks whether its caller's certificate has expired.
-const EXPIRY: Duration = Duration::from_secs(60);
+const EXPIRY_CHECK_INTERVAL: Duration = Duration::from_secs(60);
 
 /// Time that a quorum may take to confirm the caller's rights.
-const CONFIRMATION: Duration = Duration::from_secs(10);
+const CONFIRMATION_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Rights that a stream depends on.
 #[derive(Debug, Clone)]
@@ -41,8 +41,8 @@ impl Lease {
     }
 
     /// Waits until the caller no longer has all the rights that the request was checked with: its identity was removed
-    /// or disabled, its login has ended, its credential has expired, or it has lost the need in a project.
-    /// A stream that does more than view also ends when this member can no longer learn of that.
+    /// or disabled, its login has ended, its credential has expired, or it has lost the required right in a project. A
+    /// stream that is not read-only also ends when this member is isolated and cannot learn of such changes.
     pub async fn ended(&self) {
         // The state has no credential of callers on the host itself, and untrusted ones have no rights.
         let on_host = self.caller.protocol == Protocol::Unix && self.caller.login.is_none();
@@ -55,7 +55,7 @@ impl Lease {
         }
         tokio::select! {
             () = self.revoked() => {}
-            () = isolation::begun(&*self.cluster) => {}
+            () = isolation::wait_until_isolated(&*self.cluster) => {}
         }
     }
 
@@ -63,7 +63,7 @@ impl Lease {
         let mut view = self.cluster.view();
         if self.granted_for(&view).is_none() {
             // The member that checked the request may be ahead of this one.
-            let Ok(Ok(confirmed)) = timeout(CONFIRMATION, self.cluster.linearizable()).await else { return };
+            let Ok(Ok(confirmed)) = timeout(CONFIRMATION_TIMEOUT, self.cluster.linearizable()).await else { return };
             view = confirmed;
         }
         // Parsing the certificate is too slow for every change of the state.
@@ -73,12 +73,12 @@ impl Lease {
                 if self.caller.has_expired_certificate(&view) {
                     return;
                 }
-                parse_at = Instant::now() + EXPIRY;
+                parse_at = Instant::now() + EXPIRY_CHECK_INTERVAL;
             }
             // Both arms are cancel-safe.
             tokio::select! {
                 next = self.cluster.settings_changed_since(view.version) => view = next,
-                () = sleep(left.min(EXPIRY)) => {}
+                () = sleep(left.min(EXPIRY_CHECK_INTERVAL)) => {}
             }
         }
     }

@@ -1,4 +1,4 @@
-//! Derives what a caller may do from who it is, the state, and the need of its request.
+//! Derives a caller's rights from its identity, the replicated state, and the right that its request needs.
 
 use std::sync::Arc;
 
@@ -97,13 +97,14 @@ impl Identity {
     pub fn admitted(mut self, need: Need, view: &StateView) -> Self {
         self.need = need;
         let seen = &mut self.seen;
-        // The trust of other callers says all about their rights.
+        // Rights are read from the state only for callers whose trust does not describe them fully.
         let has_record = !self.from_member && seen.id().is_some_and(|id| view.access.identities.contains_key(&id));
         let plain = matches!(seen.protocol, Protocol::Unix | Protocol::Tls | Protocol::Cluster) && seen.login.is_none();
         if seen.checked_at.is_some() || seen.access != Trust::Untrusted && (has_record || !plain) {
             let (trust, rights) = seen.granted(need, view);
             seen.checked_at = (trust != Trust::Untrusted).then_some(view.version);
-            (seen.access, self.rights) = (trust, Arc::new(rights));
+            seen.access = trust;
+            self.rights = Arc::new(rights);
         }
         self
     }
@@ -124,7 +125,9 @@ impl Identity {
             if self.rights.anywhere(self.need) && !rights.anywhere(self.need) {
                 return Err(Error::NotTrusted);
             }
-            (self.seen.access, self.seen.checked_at, self.rights) = (trust, Some(newer.version), Arc::new(rights));
+            self.seen.access = trust;
+            self.seen.checked_at = Some(newer.version);
+            self.rights = Arc::new(rights);
         }
         Ok(())
     }

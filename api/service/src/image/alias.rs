@@ -67,7 +67,7 @@ pub async fn create(call: Call, body: wire::Alias) -> Outcome {
     let alias = Alias { project: image.project, name, target: image.fingerprint, description: body.description };
     let id = alias.id();
     call.propose(Command::Image(ImageCommand::SetAlias { alias, replace: false })).await?;
-    call.happened_in("image-alias-created", url(&id.name), &id.project);
+    call.publish_project_event("image-alias-created", url(&id.name), &id.project);
     outcome::created(&shown_url(&id))
 }
 
@@ -93,7 +93,7 @@ async fn update(call: &Call, mut alias: Alias, present: &Alias, target: Option<S
     }
     let id = alias.id();
     call.propose(Command::Image(ImageCommand::SetAlias { alias, replace: true })).await?;
-    call.happened_in("image-alias-updated", url(&id.name), &id.project);
+    call.publish_project_event("image-alias-updated", url(&id.name), &id.project);
     outcome::done()
 }
 
@@ -102,13 +102,13 @@ pub async fn rename(call: Call, name: String, body: Rename) -> Outcome {
     let to = AliasName::new(body.name).map_err(|e| Error::invalid("name", e))?;
     call.propose(Command::Image(ImageCommand::RenameAlias { name: alias.id(), to: to.clone() })).await?;
     let renamed = AliasKey { project: alias.project, name: to };
-    call.happened_in("image-alias-renamed", url(&renamed.name), &renamed.project);
+    call.publish_project_event("image-alias-renamed", url(&renamed.name), &renamed.project);
     outcome::created(&shown_url(&renamed))
 }
 
 pub async fn delete(call: Call, name: String) -> Outcome {
     let alias = find(&call, &name)?;
     call.propose(Command::Image(ImageCommand::RemoveAlias(alias.id()))).await?;
-    call.happened_in("image-alias-deleted", url(&alias.name), &alias.project);
+    call.publish_project_event("image-alias-deleted", url(&alias.name), &alias.project);
     outcome::done()
 }

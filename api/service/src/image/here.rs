@@ -1,5 +1,5 @@
-//! Images that clients copy from this cluster to itself, into another project. The request looks like one for an image
-//! of another server, but needs no connection, which this member would refuse to a loopback address.
+//! Copies an image between two projects of this cluster. The request looks like a download from another server, but is
+//! served without a connection, because this member would refuse to connect to a loopback address.
 
 use basalt_model::image::Image;
 use basalt_model::{Fingerprint, ProjectName};
@@ -35,15 +35,15 @@ pub(crate) fn find(call: &Call, source: &PostSource) -> Option<Image> {
 
 /// Adds the image that [`find`] has returned to the project of the request.
 pub(crate) fn copy(call: Call, post: &Post, secret: &str, image: Image) -> Outcome {
-    let requests = register::requests(&call, post, None)?;
+    let options = register::parse_options(&call, post, None)?;
     let new = New { description: "Copying image", project: Some(call.project()?), ..New::default() };
     // The secret is valid once, and somebody else may have used it meanwhile.
     if !image.public && call.secrets.redeem(secret).is_none() {
         return Err(Error::NotFound("Image".into()));
     }
     call.start(new, |call, _| async move {
-        pull::share(&call.tasks, &image, &requests).await?;
-        call.happened_in("image-retrieved", pull::url(&image.fingerprint), &image.project);
-        register::added(&call, &image.fingerprint, &requests).await
+        pull::share(&call.tasks, &image, &options).await?;
+        call.publish_project_event("image-retrieved", pull::url(&image.fingerprint), &image.project);
+        register::apply_options(&call, &image.fingerprint, &options).await
     })
 }

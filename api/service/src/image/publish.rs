@@ -22,20 +22,20 @@ const PROGRESS: &str = "create_image_from_container_pack_progress";
 
 pub(crate) async fn post(mut call: Call, post: Post) -> Outcome {
     let source = post.source.clone().unwrap_or_default();
-    let (instance, snapshot) = subject(&call, &source)?;
+    let (instance, snapshot) = find_source(&call, &source)?;
     let compression = match post.compression_algorithm.as_str() {
         "" => IMAGES_COMPRESSION_ALGORITHM.of(&call.view.config),
         text => text,
     };
     let bad = |why| Error::invalid("compression_algorithm", format!("{compression:?} {why}"));
     let compression = compression.parse::<Compression>().map_err(bad)?;
-    let requests = register::requests(&call, &post, None)?;
+    let options = register::parse_options(&call, &post, None)?;
     refuse(wait::lost_owner(&call.view, instance.id))?;
     let Some((node, _)) = instance.placement.owner() else {
         return Err(Error::Refused("the instance is not on a member yet: there is nothing to export".into()));
     };
-    must_be_free(&mut call, &requests).await?;
-    // Last: nobody should stop a guest for a request that then fails for another reason.
+    check_aliases_free(&mut call, &options).await?;
+    // Checked last, so that the user does not stop the guest for a request that then fails for another reason.
     let runs = instance.runs() || !instance.settled();
     if snapshot.is_none() && runs {
         return Err(Error::Refused(running::PUBLISH.into()));
@@ -47,23 +47,23 @@ pub(crate) async fn post(mut call: Call, post: Post) -> Outcome {
         snapshot,
         compression,
         // Without properties in the request, the image keeps those of the image that the instance was created from.
-        properties: Some(requests.properties.clone()).filter(|given| !given.is_empty()),
+        properties: Some(options.properties.clone()).filter(|given| !given.is_empty()),
         created_at: clock::now(),
-        expires_at: requests.expires_at.unwrap_or_default(),
+        expires_at: options.expires_at.unwrap_or_default(),
     };
     let new = New { resources: Vec::new(), ..call.instance_operation("Downloading image", &instance) };
     call.start(new, |call, handle| async move {
         let say = |bytes: u64| handle.progress(PROGRESS, format!("Image pack: {:.2}MB", bytes as f64 / 1e6));
-        register::stored(&call, call.tasks.images.publish(wanted, &say).await?, &requests).await
+        register::add_stored(&call, call.tasks.images.publish(wanted, &say).await?, &options).await
     })
 }
 
-/// Refuses aliases that are taken: found only after the work, they would leave an image without its alias. Asks the
-/// quorum before refusing, because this member may not know yet that an alias was removed.
-async fn must_be_free(call: &mut Call, requests: &ImageOptions) -> Result<(), Error> {
+/// Refuses aliases that are in use. If the conflict were found only after publishing, the image would lack its alias.
+/// Confirms the state with a quorum before refusing, because this member may not know yet that an alias was removed.
+async fn check_aliases_free(call: &mut Call, options: &ImageOptions) -> Result<(), Error> {
     let taken = |view: &StateView| {
-        let key = |name: &AliasName| AliasKey { project: requests.project.clone(), name: name.clone() };
-        requests.aliases.iter().find(|name| view.aliases.contains_key(&key(name)))
+        let key = |name: &AliasName| AliasKey { project: options.project.clone(), name: name.clone() };
+        options.aliases.iter().find(|name| view.aliases.contains_key(&key(name)))
     };
     if taken(&call.view).is_none() {
         return Ok(());
@@ -76,7 +76,7 @@ async fn must_be_free(call: &mut Call, requests: &ImageOptions) -> Result<(), Er
 }
 
 /// Returns the instance to create the image from, and the snapshot if one is named.
-fn subject(call: &Call, source: &PostSource) -> Result<(Instance, Option<SnapshotId>), Error> {
+fn find_source(call: &Call, source: &PostSource) -> Result<(Instance, Option<SnapshotId>), Error> {
     let bad = |why: &str| Error::invalid("source.name", format!("{:?} {why}", source.name));
     let (name, snapshot) = match (source.kind.as_str(), source.name.split_once('/')) {
         (_, None) if source.name.is_empty() => return Err(Error::invalid("source.name", "is missing")),

@@ -16,7 +16,7 @@ use crate::pull::{self, ImageOptions};
 use crate::{image, spec};
 
 /// Reads the image options from the body.
-pub(crate) fn requests(call: &Call, post: &Post, source: Option<&UpdateSource>) -> Result<ImageOptions, Error> {
+pub(crate) fn parse_options(call: &Call, post: &Post, source: Option<&UpdateSource>) -> Result<ImageOptions, Error> {
     call.check_adds_images()?;
     spec::plain_text("properties", &post.properties)?;
     let alias =
@@ -37,43 +37,45 @@ pub(crate) fn requests(call: &Call, post: &Post, source: Option<&UpdateSource>) 
     })
 }
 
-/// Gives an image that the project now has what the request says about it. Returns the metadata of the operation.
-pub(crate) async fn added(call: &Call, fingerprint: &Fingerprint, requests: &ImageOptions) -> Metadata {
+/// Applies the options of the request to an image that is now in the project. Returns the metadata of the operation.
+pub(crate) async fn apply_options(call: &Call, fingerprint: &Fingerprint, options: &ImageOptions) -> Metadata {
     let view = call.latest();
-    let present = view.images.get(&requests.image(fingerprint)).ok_or_else(|| Error::NotFound("Image".into()))?;
+    let present = view.images.get(&options.image(fingerprint)).ok_or_else(|| Error::NotFound("Image".into()))?;
     // The project already had the image, perhaps only cached for an instance; now a user asks for the image itself.
-    if let Some(edit) = adopted(call, present, requests).filter(|_| !requests.cached) {
+    if !options.cached
+        && let Some(edit) = merged_edit(call, present, options)
+    {
         let edit = ImageCommand::Edit { image: present.id(), edit: Box::new(edit) };
         call.propose(Command::Image(edit)).await?;
     }
-    announce(call, fingerprint, present.size, requests).await
+    announce(call, fingerprint, present.size, options).await
 }
 
 /// Adds an image whose files this member has stored. Returns the metadata of the operation.
-pub(crate) async fn stored(call: &Call, facts: ImageFacts, requests: &ImageOptions) -> Metadata {
+pub(crate) async fn add_stored(call: &Call, facts: ImageFacts, options: &ImageOptions) -> Metadata {
     let fingerprint = facts.fingerprint.clone();
     let size = facts.size;
-    pull::add(&call.tasks, facts, &Offer::default(), requests).await?;
-    announce(call, &fingerprint, size, requests).await
+    pull::add(&call.tasks, facts, &Offer::default(), options).await?;
+    announce(call, &fingerprint, size, options).await
 }
 
-async fn announce(call: &Call, fingerprint: &Fingerprint, size: u64, requests: &ImageOptions) -> Metadata {
-    pull::name(&call.tasks, fingerprint, requests).await?;
-    call.happened_in("image-created", pull::url(fingerprint), &requests.project);
+async fn announce(call: &Call, fingerprint: &Fingerprint, size: u64, options: &ImageOptions) -> Metadata {
+    pull::name(&call.tasks, fingerprint, options).await?;
+    call.publish_project_event("image-created", pull::url(fingerprint), &options.project);
     Ok(Map::from_iter([("fingerprint".into(), json!(fingerprint)), ("size".into(), json!(size.to_string()))]))
 }
 
 /// Returns the changes that an import makes to an image that the project already has; `None` if there are none. A
 /// caller that may not change the image only clears its `cached` mark, so that it stays: another server could name any
 /// fingerprint.
-fn adopted(call: &Call, image: &Image, requests: &ImageOptions) -> Option<Edit> {
+fn merged_edit(call: &Call, image: &Image, options: &ImageOptions) -> Option<Edit> {
     let mut edit = Edit { cached: false, ..image::editable(image) };
     if call.changes_images_of(&image.project) {
-        edit.properties.extend(requests.properties.clone());
-        edit.public |= requests.public;
-        edit.auto_update = requests.auto_update || (image.auto_update && !image.cached);
-        edit.expires_at = requests.expires_at.unwrap_or(image.expires_at);
-        edit.profiles = requests.profiles.clone().or(edit.profiles);
+        edit.properties.extend(options.properties.clone());
+        edit.public |= options.public;
+        edit.auto_update = options.auto_update || (image.auto_update && !image.cached);
+        edit.expires_at = options.expires_at.unwrap_or(image.expires_at);
+        edit.profiles = options.profiles.clone().or(edit.profiles);
     }
     (edit != image::editable(image)).then_some(edit)
 }

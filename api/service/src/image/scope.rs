@@ -30,7 +30,7 @@ impl Call {
     /// Returns the default options for an image that this request adds.
     pub fn image_options(&self) -> Result<ImageOptions, Error> {
         let project = self.project()?;
-        let tenant = if self.who.full() { None } else { Some(project) };
+        let tenant = if self.who.has_full_access() { None } else { Some(project) };
         Ok(ImageOptions { tenant, ..ImageOptions::of(self.image_project()?) })
     }
 
@@ -64,7 +64,7 @@ impl Call {
                 let open = self.who.trusted().then(|| of.clone()).into_iter().collect();
                 Ok(Scope { of: Some(of), open })
             }
-            Err(error) if self.who.full() => Err(error),
+            Err(error) if self.who.has_full_access() => Err(error),
             Err(_) => {
                 let named = self.parameters.project.as_deref().and_then(|name| ProjectName::new(name).ok());
                 let of = self.view.image_project(&named.unwrap_or_else(ProjectName::default_project));
@@ -79,7 +79,7 @@ impl Call {
             return self.image_scope();
         }
         let seen = self.projects()?;
-        let seen = seen.iter().filter(|_| self.who.trusted());
-        Ok(Scope { of: None, open: seen.map(|project| self.view.image_project(project)).collect() })
+        let seen = if self.who.trusted() { seen } else { Vec::new() };
+        Ok(Scope { of: None, open: seen.iter().map(|project| self.view.image_project(project)).collect() })
     }
 }

@@ -20,7 +20,10 @@ impl Call {
     /// Returns the image whose fingerprint starts with `text`, if the caller is trusted, the image is public, or a secret
     /// allows it. Only the member that issued a secret can check it.
     pub fn readable(&self, text: &str) -> Result<Image, Error> {
-        let Some(secret) = self.parameters.secret.as_deref().filter(|_| !self.who.trusted()) else {
+        if self.who.trusted() {
+            return self.image(text);
+        }
+        let Some(secret) = self.parameters.secret.as_deref() else {
             return self.image(text);
         };
         self.on_issuer(secret)?;
@@ -32,7 +35,8 @@ impl Call {
         }
     }
 
-    /// Checks that the caller may have the files of an image that it can read. An untrusted one has shown a secret.
+    /// Checks that the caller may download the files of an image that it can read. An untrusted caller has already
+    /// presented a secret.
     ///
     /// # Errors
     /// The image is private, and the caller's project only shares it.
@@ -57,23 +61,23 @@ impl Call {
 pub async fn create(call: Call, text: String) -> Outcome {
     let image = call.image(&text)?;
     call.check_download(&image)?;
-    call.happened_in("image-secret-created", pull::url(&image.fingerprint), &image.project);
+    call.publish_project_event("image-secret-created", pull::url(&image.fingerprint), &image.project);
     let purpose = Purpose::Download(image.id());
-    waiting(&call, &image.fingerprint, purpose)
+    start_token_operation(&call, &image.fingerprint, purpose)
 }
 
 /// Announces an image that another server is going to send. The response contains the secret for the upload.
 pub(crate) fn announce(call: &Call, post: &Post, source: &PostSource) -> Outcome {
     let fingerprint =
         Fingerprint::new(source.fingerprint.as_str()).map_err(|e| Error::invalid("source.fingerprint", e))?;
-    let requests = register::requests(call, post, None)?;
-    if call.view.images.contains_key(&requests.image(&fingerprint)) {
+    let options = register::parse_options(call, post, None)?;
+    if call.view.images.contains_key(&options.image(&fingerprint)) {
         return Err(Error::Conflict("Image with same fingerprint already exists".into()));
     }
-    waiting(call, &fingerprint, Purpose::Upload(fingerprint.clone(), Box::new(requests)))
+    start_token_operation(call, &fingerprint, Purpose::Upload(fingerprint.clone(), Box::new(options)))
 }
 
-fn waiting(call: &Call, fingerprint: &Fingerprint, purpose: Purpose) -> Outcome {
+fn start_token_operation(call: &Call, fingerprint: &Fingerprint, purpose: Purpose) -> Outcome {
     let pending = call.secrets.make(call.me(), purpose)?;
     let new = New {
         class: Class::Token,
@@ -121,7 +125,7 @@ pub async fn push(call: Call, text: String, body: ExportPost) -> Outcome {
     call.start(new, |call, handle| async move {
         let notify = |text: String| handle.progress("upload_progress", text);
         call.tasks.remotes.push(&image, &target, &notify).await?;
-        call.happened_in("image-retrieved", pull::url(&image.fingerprint), &image.project);
+        call.publish_project_event("image-retrieved", pull::url(&image.fingerprint), &image.project);
         Ok(Map::new())
     })
 }
@@ -138,10 +142,10 @@ pub fn bearer(call: &Call, secret: Option<&str>, named: &str) -> Result<Bearer, 
     let secret = secret.ok_or(Error::NotTrusted)?;
     call.on_issuer(secret)?;
     match call.secrets.look(secret) {
-        Some(Purpose::Upload(fingerprint, requests)) if fingerprint.as_str() == named => {
+        Some(Purpose::Upload(fingerprint, options)) if fingerprint.as_str() == named => {
             // Redeemed now: two uploads for one announcement would only get in each other's way.
             call.secrets.redeem(secret);
-            Ok(Bearer::Secret(secret.to_owned(), requests))
+            Ok(Bearer::Secret(secret.to_owned(), options))
         }
         Some(_) | None => Err(Error::NotTrusted),
     }

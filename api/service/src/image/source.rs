@@ -8,7 +8,7 @@ use basalt_port::remote::RemoteImage;
 use basalt_types::image::{Post, PostSource};
 use basalt_types::instance::Source;
 
-use super::register::{added, requests};
+use super::register::{apply_options, parse_options};
 use super::{here, publish, secret};
 use crate::call::Call;
 use crate::error::Error;
@@ -28,11 +28,12 @@ pub async fn post(call: Call, post: Post) -> Outcome {
     match source.kind.as_str() {
         // Old clients push without a type.
         "image" | "" => match source.mode.as_str() {
-            // Updates need the server's address later, so it is checked for them in any case.
-            "pull" | "" => match here::find(&call, source).filter(|_| !post.auto_update) {
-                Some(image) => here::copy(call, &post, &source.secret, image),
-                None => {
-                    let wanted = of_post(&call, source)?;
+            // Automatic updates will need the server's address, so with `auto_update` the image is always downloaded,
+            // which checks the address.
+            "pull" | "" => match here::find(&call, source) {
+                Some(image) if !post.auto_update => here::copy(call, &post, &source.secret, image),
+                Some(_) | None => {
+                    let wanted = parse_server_source(&call, source)?;
                     start(call, post, wanted)
                 }
             },
@@ -40,7 +41,7 @@ pub async fn post(call: Call, post: Post) -> Outcome {
             other => Err(Error::invalid("source.mode", format!("{other:?} is not one of pull, push"))),
         },
         "url" => {
-            let wanted = of_url(&call, source)?;
+            let wanted = parse_url_source(&call, source)?;
             start(call, post, wanted)
         }
         "instance" | "container" | "virtual-machine" | "snapshot" => publish::post(call, post).await,
@@ -64,11 +65,11 @@ pub(crate) fn of_instance(call: &Call, source: &Source, kind: &str) -> Result<Op
         image_type: kind.to_owned(),
         ..PostSource::default()
     };
-    of_post(call, &source).map(Some)
+    parse_server_source(call, &source).map(Some)
 }
 
 /// Returns the options of an image that is downloaded for an instance, or for a caller that may only cache.
-pub(crate) fn cached(call: &Call, wanted: &RemoteImage) -> Result<ImageOptions, Error> {
+pub(crate) fn cache_options(call: &Call, wanted: &RemoteImage) -> Result<ImageOptions, Error> {
     let keep = keys::cluster::IMAGES_AUTO_UPDATE_CACHED.of(&call.view.config);
     Ok(ImageOptions {
         cached: true,
@@ -79,7 +80,7 @@ pub(crate) fn cached(call: &Call, wanted: &RemoteImage) -> Result<ImageOptions, 
     })
 }
 
-fn of_post(call: &Call, source: &PostSource) -> Result<RemoteImage, Error> {
+fn parse_server_source(call: &Call, source: &PostSource) -> Result<RemoteImage, Error> {
     let server = url(call, "source.server", &source.server)?;
     let protocol = match source.protocol.as_str() {
         "simplestreams" => Protocol::Simplestreams,
@@ -117,7 +118,7 @@ fn of_post(call: &Call, source: &PostSource) -> Result<RemoteImage, Error> {
     Ok(RemoteImage { source: update, name: name.clone(), secret: source.secret.clone(), policy: call.server_policy()? })
 }
 
-fn of_url(call: &Call, source: &PostSource) -> Result<RemoteImage, Error> {
+fn parse_url_source(call: &Call, source: &PostSource) -> Result<RemoteImage, Error> {
     if !source.fingerprint.is_empty() {
         Fingerprint::new(source.fingerprint.as_str()).map_err(|e| Error::invalid("source.fingerprint", e))?;
     }
@@ -153,16 +154,16 @@ fn kind(text: &str) -> Result<Option<Kind>, Error> {
 }
 
 fn start(call: Call, post: Post, wanted: RemoteImage) -> Outcome {
-    let requests = if call.only_caches_images()? && post.aliases.is_empty() && !post.public {
-        let cached = cached(&call, &wanted)?;
+    let options = if call.only_caches_images()? && post.aliases.is_empty() && !post.public {
+        let cached = cache_options(&call, &wanted)?;
         ImageOptions { auto_update: cached.auto_update && post.auto_update, ..cached }
     } else {
-        requests(&call, &post, Some(&wanted.source))?
+        parse_options(&call, &post, Some(&wanted.source))?
     };
     let new =
         New { description: "Downloading image", project: Some(call.project()?), may_cancel: true, ..New::default() };
     call.start(new, |call, handle| async move {
-        let fingerprint = pull::pull(&call.tasks, &wanted, &requests, &handle).await?;
-        added(&call, &fingerprint, &requests).await
+        let fingerprint = pull::pull(&call.tasks, &wanted, &options, &handle).await?;
+        apply_options(&call, &fingerprint, &options).await
     })
 }

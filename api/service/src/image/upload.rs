@@ -13,7 +13,7 @@ use crate::pull::ImageOptions;
 pub fn keep(
     call: &Call,
     upload: Box<dyn ImageUpload>,
-    requests: ImageOptions,
+    options: ImageOptions,
     project: ProjectName,
     bearer: Bearer,
 ) -> Outcome {
@@ -30,7 +30,7 @@ pub fn keep(
         }
         async move {
             handle.progress("create_image_from_file_progress", "Checking the image");
-            super::register::stored(&call, upload.finish().await?, &requests).await
+            super::register::add_stored(&call, upload.finish().await?, &options).await
         }
     })
 }

@@ -18,7 +18,7 @@ pub(crate) fn keep_root(view: &StateView, project: &ProjectName, present: &Spec,
     }
 }
 
-/// Returns the devices of a snapshot that need something that was deleted since, each with what that is.
+/// Returns the devices of a snapshot that refer to a deleted object, each with a description of that object.
 pub(crate) fn lost_devices(view: &StateView, project: &ProjectName, spec: &Spec) -> BTreeMap<String, String> {
     let lost = |properties| {
         let device = device::parse(properties).ok()?;
@@ -33,8 +33,8 @@ pub(crate) fn lost_profiles(view: &StateView, project: &ProjectName, spec: &Spec
     spec.profiles.iter().filter(|profile| view.profile_of(project, profile).is_none()).cloned().collect()
 }
 
-/// Says what is left out.
-pub(crate) fn reported(profiles: &[ProfileName], devices: &BTreeMap<String, String>) -> Vec<String> {
+/// Describes the omitted profiles and devices.
+pub(crate) fn describe_omissions(profiles: &[ProfileName], devices: &BTreeMap<String, String>) -> Vec<String> {
     let profiles = profiles.iter().map(|profile| format!("profile {profile}"));
     let devices = devices.iter().map(|(name, missing)| format!("device {name}, which needs {missing}"));
     profiles.chain(devices).collect()
@@ -45,8 +45,8 @@ fn exists(view: &StateView, project: &ProjectName, reference: Reference<'_>) -> 
         Reference::Pool(pool) => view.pools.contains_key(pool),
         Reference::Volume(pool, volume) => view.volumes_named(pool, project, volume).any(CustomVolume::is_ready),
         Reference::Network(network) => view.network_of(project, network).is_some(),
-        Reference::Acl(acl) => view.acls.contains_key(&view.meant(project, acl)),
-        // Only their member can check these.
+        Reference::Acl(acl) => view.acls.contains_key(&view.resolve_network_name(project, acl)),
+        // Only the member that hosts the instance can check these references.
         Reference::Bridge(_)
         | Reference::Interface(_)
         | Reference::Member

@@ -1,5 +1,5 @@
-//! Fixed addresses of interfaces. No two interfaces on a network may have the same, but clients send those of another
-//! instance: the stock clients do when they copy it, and after `copy --refresh`.
+//! Fixed addresses of interfaces. They must be unique on a network, but the LXD and Incus clients send the addresses of
+//! the source when they copy or refresh an instance.
 
 use basalt_model::device::{self, Parent};
 use basalt_model::instance::Devices;
@@ -8,26 +8,27 @@ use basalt_model::{ClusterState, ProjectName};
 use basalt_types::Map;
 
 /// Keys of fixed addresses and routes.
-const FIXED: [&str; 5] = [
+const FIXED_ADDRESS_KEYS: [&str; 5] = [
     nic::HWADDR.name(),
     nic::IPV4_ADDRESS.name(),
     nic::IPV6_ADDRESS.name(),
     nic::IPV4_ROUTES.name(),
     nic::IPV6_ROUTES.name(),
 ];
-/// In place of an address. Any number of interfaces may have it.
+/// Value that disables an address. Any number of interfaces may have it.
 const NONE: &str = "none";
 
-/// Removes the fixed addresses of `source` from the interfaces in `given`. An interface that has its own in `present`
-/// keeps it, except for an IP address when it moves to another network. Returns a warning for each.
+/// Removes the fixed addresses of `source` from the interfaces in `given`. An interface that has its own address in
+/// `present` keeps it, unless it is an IP address and the interface moves to another network. Returns a warning for
+/// each removed address.
 pub(crate) fn leave_out(given: &mut Devices, source: &Devices, present: &Devices) -> Vec<String> {
     let mut warnings = Vec::new();
     for (name, properties) in given {
         let Some(theirs) = source.get(name) else { continue };
         let own = present.get(name);
         let stays = own.is_some_and(|own| parent(own) == parent(properties));
-        for key in FIXED {
-            let own = own.and_then(|own| own.get(key)).filter(|_| stays || key == nic::HWADDR.name());
+        for key in FIXED_ADDRESS_KEYS {
+            let own = if stays || key == nic::HWADDR.name() { own.and_then(|own| own.get(key)) } else { None };
             let is_theirs = |sent: &&String| *sent != NONE && theirs.get(key) == Some(*sent) && own != Some(*sent);
             let Some(sent) = properties.get(key).filter(is_theirs) else { continue };
             let what = own.map_or_else(|| "is left out".to_owned(), |own| format!("stays {own}"));
@@ -49,7 +50,9 @@ pub(crate) fn keep_own(given: &mut Devices, source: &Devices, present: &Devices)
         else {
             continue;
         };
-        for (key, value) in own.iter().filter(|(key, value)| FIXED.contains(&key.as_str()) && *value != NONE) {
+        for (key, value) in
+            own.iter().filter(|(key, value)| FIXED_ADDRESS_KEYS.contains(&key.as_str()) && *value != NONE)
+        {
             properties.entry(key.clone()).or_insert_with(|| value.clone());
         }
     }
@@ -60,14 +63,14 @@ pub(crate) fn taken(state: &ClusterState, project: &ProjectName, devices: &Devic
     let of = |properties: &Map| -> Map {
         let is_free =
             |key: &str| state.can_fix_address(project, properties, key) && state.can_route(project, properties, key);
-        let is_taken = |key: &str| FIXED.contains(&key) && !is_free(key);
+        let is_taken = |key: &str| FIXED_ADDRESS_KEYS.contains(&key) && !is_free(key);
         properties.iter().filter(|(key, _)| is_taken(key)).map(|(key, value)| (key.clone(), value.clone())).collect()
     };
     devices.iter().map(|(name, properties)| (name.clone(), of(properties))).collect()
 }
 
 /// Describes the addresses that are [`taken`].
-pub(crate) fn reported(taken: &Devices) -> Vec<String> {
+pub(crate) fn describe_taken(taken: &Devices) -> Vec<String> {
     let all = taken.iter().flat_map(|(name, addresses)| addresses.iter().map(move |address| (name, address)));
     all.map(|(name, (key, address))| format!("devices.{name}.{key}: {address} is not available on its network"))
         .collect()

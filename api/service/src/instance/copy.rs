@@ -54,16 +54,16 @@ pub(crate) fn spec(call: &Call, project: &ProjectName, body: &Post, present: &De
     let mut config = from.config.clone();
     config.extend(body.config.clone());
     let mut config = spec::config(&call.view, spec::Given::over(&from.config, config))?;
-    config.retain(|key, _| stays(key, &body.config, &from.config));
+    config.retain(|key, _| keeps_key(key, &body.config, &from.config));
     config.extend(from.saved_memory_keys());
-    volatile::identify(&mut config);
+    volatile::generate_identity(&mut config);
     let mut devices = from.devices.clone();
     devices.extend(body.devices.clone());
     let mut named = match &body.profiles {
         Some(names) => names.clone(),
         None => from.profiles.iter().map(ToString::to_string).collect(),
     };
-    // A snapshot may refer to what was deleted since. Clients send that back.
+    // A snapshot may refer to objects that have since been deleted, and clients send those references back.
     let lost = adapt::lost_devices(&call.view, &instance.project, &from);
     let mut unusable = devices.clone();
     unusable.retain(|name, properties| lost.contains_key(name) && from.devices.get(name) == Some(properties));
@@ -85,7 +85,8 @@ pub(crate) fn spec(call: &Call, project: &ProjectName, body: &Post, present: &De
         profiles: spec::profiles(&call.view, project, &named)?,
     };
     set_aside::devices(&call.view, project, &mut spec, unusable.keys());
-    // The profiles of another project differ, and what a deleted profile had is known only from the instance.
+    // Preserve the security settings that the source has from its profiles. Another project has different profiles, and
+    // the settings of a deleted profile are known only from the instance.
     let has_same_profiles = body
         .profiles
         .as_ref()
@@ -101,21 +102,21 @@ pub(crate) fn spec(call: &Call, project: &ProjectName, body: &Post, present: &De
     spec::complete(&call.view, project, spec, Some(&from))
 }
 
-/// Returns what a copy goes without because it was deleted since its source, a snapshot, was taken, and the fixed
-/// addresses that it does not get.
-pub(crate) fn left_out(call: &Call, body: &Post) -> Result<Vec<String>, Error> {
+/// Returns warnings about what a copy omits: profiles and devices that were deleted after the source snapshot was
+/// taken, and fixed addresses that are in use.
+pub(crate) fn omission_warnings(call: &Call, body: &Post) -> Result<Vec<String>, Error> {
     if body.source.kind != "copy" {
         return Ok(Vec::new());
     }
     let (Instance { project, .. }, _, from) = source(call, &call.project()?, body)?;
     let profiles = adapt::lost_profiles(&call.view, &project, &from);
-    let left_out = adapt::reported(&profiles, &adapt::lost_devices(&call.view, &project, &from));
+    let left_out = adapt::describe_omissions(&profiles, &adapt::lost_devices(&call.view, &project, &from));
     let deleted = (!left_out.is_empty()).then(|| format!("the copy omits what was deleted: {}", left_out.join("; ")));
     let mut taken = address::taken(&call.view, &call.project()?, &from.devices);
     for (name, addresses) in &mut taken {
         addresses.retain(|key, address| body.devices.get(name).is_none_or(|asked| asked.get(key) == Some(&*address)));
     }
-    Ok(deleted.into_iter().chain(crate::backup::reported(address::reported(&taken))).collect())
+    Ok(deleted.into_iter().chain(crate::backup::omission_warnings(address::describe_taken(&taken))).collect())
 }
 
 /// Returns a warning if `copy` is in a different project from its source, and is therefore missing an interface.
@@ -126,7 +127,7 @@ pub(crate) fn lost_interface(view: &StateView, copy: &Instance) -> Option<String
         Some(point) => &view.snapshots.get(&(source.id, point))?.spec,
         None => &source.spec,
     };
-    spec::lost_interface::warning(view, (&source.project, from), (&copy.project, &copy.spec))
+    spec::lost_interface::warning(view, &source.project, from, &copy.project, &copy.spec)
 }
 
 /// Returns all snapshots to copy, each with its id in the copy. Ids grow with time, so the copy's snapshots keep the
@@ -138,7 +139,7 @@ pub(crate) fn snapshots(call: &Call, source: &Instance) -> Vec<(SnapshotId, Snap
 
 /// Whether the copy keeps a config key. Of the volatile keys, it keeps only the base image and addresses that the
 /// request sets. Clients send the source's configuration back, so an address of the source was not asked for.
-fn stays(key: &str, asked: &Map, source: &Map) -> bool {
+fn keeps_key(key: &str, asked: &Map, source: &Map) -> bool {
     match instance::VOLATILE.rest(key) {
         None => true,
         Some(_) if key == instance::VOLATILE_BASE_IMAGE.name() => true,
@@ -157,8 +158,8 @@ mod tests {
         let key = "volatile.eth0.hwaddr";
         let one = "00:16:3e:00:00:01";
         let two = "00:16:3e:00:00:02";
-        assert!(!stays(key, &map(&[(key, one)]), &map(&[(key, one)])));
-        assert!(stays(key, &map(&[(key, two)]), &map(&[(key, one)])));
-        assert!(!stays(key, &Map::new(), &map(&[(key, one)])));
+        assert!(!keeps_key(key, &map(&[(key, one)]), &map(&[(key, one)])));
+        assert!(keeps_key(key, &map(&[(key, two)]), &map(&[(key, one)])));
+        assert!(!keeps_key(key, &Map::new(), &map(&[(key, one)])));
     }
 }

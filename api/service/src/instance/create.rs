@@ -14,10 +14,10 @@ use super::image_source::{local, remote_copy, source};
 use super::migrate::receive;
 use super::new_instance::{name, target};
 use super::{copy, refresh, restore, size, volatile};
-use crate::backup::reported;
+use crate::backup::omission_warnings;
 use crate::call::Call;
 use crate::error::Error;
-use crate::image::source::cached;
+use crate::image::source::cache_options;
 use crate::instance_resource::operation;
 use crate::operation::New;
 use crate::outcome::{self, Outcome};
@@ -36,11 +36,11 @@ pub async fn post(call: Call, mut body: Post) -> Outcome {
     if let Some(wanted) = remote_copy(&call, &mut body.source, &body.kind)? {
         return from_remote(call, body, wanted);
     }
-    let mut left_out = copy::left_out(&call, &body)?;
+    let mut left_out = copy::omission_warnings(&call, &body)?;
     let mut instance = instance(&call, body.clone())?;
     let failover = spec::unfulfilled::drop_unusable_failover(&call.view, &instance.project, &mut instance.spec);
-    left_out.extend(reported(Vec::from_iter(failover)));
-    check_lacks(&call, &instance)?;
+    left_out.extend(omission_warnings(Vec::from_iter(failover)));
+    check_project_requirements(&call, &instance)?;
     let mut volumes = VolumeCopies::plan(&call, &mut instance, &body)?;
     let starts_later = defer_start(&call, &mut instance);
     let view = volumes.as_ref().map_or(&call.view, |volumes| &volumes.preview);
@@ -70,7 +70,7 @@ pub async fn post(call: Call, mut body: Post) -> Outcome {
             Some((volumes, instance)) => Box::pin(volumes.run(&call, instance, &handle)).await?,
             None => wait::created(&call.tasks, id, &handle).await?,
         }
-        call.happened("instance-created", url, Some(&project));
+        call.publish_event("instance-created", url, Some(&project));
         if starts_later {
             restore::start(&call, id).await?;
         }
@@ -79,15 +79,16 @@ pub async fn post(call: Call, mut body: Post) -> Outcome {
     outcome::warned(operation, warnings)
 }
 
-/// Refuses an instance that lacks several things with all of them, where apply would name only the first.
-pub(super) fn check_lacks(call: &Call, instance: &Instance) -> Result<(), Error> {
-    let lacks = basalt_model::quota::lacking(&call.view, instance);
+/// Refuses an instance that lacks several settings that its project requires, and names them all. The state machine
+/// would name only the first.
+pub(super) fn check_project_requirements(call: &Call, instance: &Instance) -> Result<(), Error> {
+    let lacks = basalt_model::quota::missing_settings(&call.view, instance);
     let why = format!("lacks {}, which project {:?} requires", lacks.join(", "), instance.project.as_str());
     if lacks.len() > 1 { Err(Error::invalid("instance", why)) } else { Ok(()) }
 }
 
-/// Makes the start of a new instance a request of its own if each start takes a snapshot: the cluster accepts one only after
-/// the owner has reported the root volume. Returns whether it did.
+/// Defers the start of a new instance to a separate request if every start takes a snapshot, because the cluster
+/// accepts a snapshot only after the owner has reported the root volume. Returns whether the start was deferred.
 fn defer_start(call: &Call, instance: &mut Instance) -> bool {
     let key = &keys::instance::SNAPSHOTS_SCHEDULE;
     let schedule = key.of(&call.view.expanded_config(&instance.project, &instance.spec));
@@ -98,7 +99,8 @@ fn defer_start(call: &Call, instance: &mut Instance) -> bool {
     defers
 }
 
-/// Returns the command that creates an instance. If there is nothing to choose, it places it too, which saves a commit.
+/// Returns the command that creates an instance. If only one member is possible, the command also places the instance,
+/// which saves a commit.
 fn command(call: &Call, instance: Instance) -> Command {
     let instance = Box::new(instance);
     Command::Instance(match basalt_scheduler::only_member(&call.view, &call.loads(), &instance) {
@@ -112,7 +114,7 @@ fn command(call: &Call, instance: Instance) -> Command {
 fn from_remote(call: Call, mut body: Post, wanted: RemoteImage) -> Outcome {
     let without = Source { kind: "none".into(), ..Source::default() };
     let probe = instance(&call, Post { source: without, ..body.clone() })?;
-    check_lacks(&call, &probe)?;
+    check_project_requirements(&call, &probe)?;
     let warnings = spec::warnings(&call.view, &probe.project, &probe.spec, None);
     let name = probe.name;
     let project = probe.project;
@@ -121,10 +123,10 @@ fn from_remote(call: Call, mut body: Post, wanted: RemoteImage) -> Outcome {
     }
     body.name = name.to_string();
     let new = New { may_cancel: true, ..operation(&name, &project) };
-    let requests = cached(&call, &wanted)?;
+    let options = cache_options(&call, &wanted)?;
     let started = call.start(new, |call, handle| async move {
         let mut call = call;
-        let fingerprint = pull::pull(&call.tasks, &wanted, &requests, &handle).await?;
+        let fingerprint = pull::pull(&call.tasks, &wanted, &options, &handle).await?;
         handle.commit();
         call.view = call.latest();
         body.source = local(&fingerprint);
@@ -133,7 +135,7 @@ fn from_remote(call: Call, mut body: Post, wanted: RemoteImage) -> Outcome {
         let starts_later = defer_start(&call, &mut instance);
         call.propose(command(&call, instance)).await?;
         wait::created(&call.tasks, id, &handle).await?;
-        call.happened("instance-created", format!("/1.0/instances/{name}"), Some(&project));
+        call.publish_event("instance-created", format!("/1.0/instances/{name}"), Some(&project));
         if starts_later {
             restore::start(&call, id).await?;
         }
@@ -145,7 +147,7 @@ fn from_remote(call: Call, mut body: Post, wanted: RemoteImage) -> Outcome {
 pub(super) fn instance(call: &Call, mut body: Post) -> Result<Instance, Error> {
     let project = call.project()?;
     size::add(&mut body.config, &body.instance_type)?;
-    // Clients say so of a copy whose source has saved memory.
+    // Clients set `stateful` for a copy whose source has saved memory.
     if body.stateful && body.source.kind != "copy" {
         return Err(Error::invalid("stateful", "applies only to copies: no other source has saved memory"));
     }
@@ -214,7 +216,7 @@ fn wanted_spec(call: &Call, project: &ProjectName, body: &Post, image: Option<&I
         }
         config.insert(keys::instance::VOLATILE_BASE_IMAGE.to_string(), image.fingerprint.to_string());
     }
-    volatile::identify(&mut config);
+    volatile::generate_identity(&mut config);
     let spec = Spec {
         kind,
         architecture,

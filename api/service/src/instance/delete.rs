@@ -1,4 +1,5 @@
-//! Deletes an instance. Its member does the work; while that is offline, the cluster records that it has to.
+//! Deletes an instance. Its owner does the work. If the owner is offline, the deletion is recorded and runs when it
+//! returns.
 
 use basalt_model::Command;
 use basalt_model::command::InstanceCommand;
@@ -15,7 +16,7 @@ use crate::outcome::Outcome;
 use crate::{render, wait};
 
 /// Refuses to delete an instance that is protected by its own configuration or by a profile.
-pub(crate) fn may_be_deleted(call: &Call, instance: &Instance) -> Result<(), Error> {
+pub(crate) fn check_deletable(call: &Call, instance: &Instance) -> Result<(), Error> {
     if call.view.protected(instance) {
         Err(Error::Refused(format!("instance {} is protected from deletion", instance.name)))
     } else {
@@ -23,8 +24,8 @@ pub(crate) fn may_be_deleted(call: &Call, instance: &Instance) -> Result<(), Err
     }
 }
 
-/// Refuses to replace the content of such an instance, which would lose it just the same.
-pub(crate) fn may_be_replaced(call: &Call, instance: &Instance) -> Result<(), Error> {
+/// Refuses to replace the content of a protected instance, because that destroys the data just as a deletion does.
+pub(crate) fn check_replaceable(call: &Call, instance: &Instance) -> Result<(), Error> {
     if call.view.protected(instance) {
         Err(Error::Refused(format!(
             "instance {} is protected, and this would replace its content: set security.protection.delete=false on it \
@@ -38,7 +39,7 @@ pub(crate) fn may_be_replaced(call: &Call, instance: &Instance) -> Result<(), Er
 
 pub async fn delete(call: Call, name: String) -> Outcome {
     let instance = call.instance(&name)?;
-    may_be_deleted(&call, &instance)?;
+    check_deletable(&call, &instance)?;
     let lost = wait::lost_owner(&call.view, instance.id);
     let delete = Command::Instance(InstanceCommand::SetRun {
         id: instance.id,
@@ -49,7 +50,7 @@ pub async fn delete(call: Call, name: String) -> Outcome {
     });
     match &lost {
         None => stopped::check(&call, &instance, &delete, running::DELETE)?,
-        Some(_) if call.view.is_off(&instance) || call.parameters.force => {}
+        Some(_) if call.view.is_owner_fenced(&instance) || call.parameters.force => {}
         Some(lost) => {
             let why = format!("{lost}: with force, it is deleted when the member is back online");
             return Err(Error::Unavailable(why));
@@ -58,30 +59,30 @@ pub async fn delete(call: Call, name: String) -> Outcome {
     incomplete_copies::check_deletion(&call, instance.id.into()).await?;
     call.propose(delete).await?;
     match lost {
-        None => deleting(&call, instance),
-        Some(_) => put_off(&call, &instance),
+        None => start_deletion(&call, instance),
+        Some(_) => report_deferred_deletion(&call, &instance),
     }
 }
 
-fn deleting(call: &Call, instance: Instance) -> Outcome {
+fn start_deletion(call: &Call, instance: Instance) -> Outcome {
     let request = call.latest().instances.get(&instance.id).map_or(0, |i| i.run.request);
     let new = call.instance_operation("Deleting instance", &instance);
     call.start(new, |call, _| async move {
         wait::gone(&call.tasks, instance.id, request).await?;
-        call.happened_to("instance-deleted", &instance);
+        call.publish_instance_event("instance-deleted", &instance);
         Ok(Map::new())
     })
 }
 
-/// Says at once what is left to do: nobody knows when the member is back.
-fn put_off(call: &Call, instance: &Instance) -> Outcome {
+/// Responds at once with a warning that the deletion is pending, because the member may be offline for a long time.
+fn report_deferred_deletion(call: &Call, instance: &Instance) -> Outcome {
     let view = call.latest();
     let name = &instance.name;
     let member = render::member(&view, instance.placement.owner().map(|(owner, _)| owner));
     let warning = if view.instances.contains_key(&instance.id) {
         format!("{name} is deleted when member {member} is back online, and keeps its name until then")
     } else {
-        call.happened_to("instance-deleted", instance);
+        call.publish_instance_event("instance-deleted", instance);
         format!("the disk of {name} is deleted when member {member} is back online")
     };
     let result = Map::from_iter([("warning".to_owned(), json!(warning))]);

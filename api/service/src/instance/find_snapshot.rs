@@ -8,9 +8,6 @@ use crate::call::Call;
 use crate::error::Error;
 
 /// Finds a snapshot by name.
-///
-/// # Errors
-/// The instance has no snapshot of that name.
 pub fn find(call: &Call, instance: &Instance, name: &str) -> Result<Snapshot, Error> {
     let valid = SnapshotName::new(name).ok();
     let found = valid.and_then(|name| call.view.snapshot_named(instance.id, &name).cloned());

@@ -15,7 +15,7 @@ use crate::pull;
 pub(crate) fn remote_copy(call: &Call, source: &mut Source, kind: &str) -> Result<Option<RemoteImage>, Error> {
     let Some(wanted) = source::of_instance(call, source, kind)? else { return Ok(None) };
     let project = call.image_project()?;
-    let here = pull::kept(&call.view, &project, &wanted).or_else(|| {
+    let here = pull::find_auto_updated(&call.view, &project, &wanted).or_else(|| {
         let named = Fingerprint::new(source.fingerprint.as_str()).ok();
         named.filter(|fingerprint| call.view.images.contains_key(&call.view.image_key(&project, fingerprint)))
     });

@@ -28,7 +28,7 @@ use basalt_types::instance as wire;
 
 use super::{set_aside, shared_volumes};
 use crate::backup::progress::Arrived;
-use crate::backup::{ended, moment, reported};
+use crate::backup::{omission_warnings, parse_time_or_never, wait_for_operation};
 use crate::call::Call;
 use crate::error::Error;
 use crate::migration::snapshot_name;
@@ -37,12 +37,12 @@ use crate::spec;
 use new_volumes::NewVolumes;
 use translate::{Foreign, Translated};
 
-/// What the request says besides the file.
+/// The options of an import request.
 #[derive(Debug, Clone)]
 pub struct ImportOptions {
     pub project: ProjectName,
     pub target: Target,
-    /// Empty for that of the file.
+    /// Empty to use the name in the file.
     pub name: String,
     pub pool: String,
     pub purpose: Purpose,
@@ -53,11 +53,11 @@ pub struct ImportOptions {
 /// What becomes of the original of an imported instance.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Purpose {
-    /// It may still exist, or be gone.
+    /// A restore from a backup. The original may or may not exist.
     Restore,
-    /// It stays on another server, which may be on the same host.
+    /// The original stays on another server, which may be on the same host.
     Copy,
-    /// It is deleted after the import, so nothing may be left out.
+    /// The original is deleted after the import, so nothing may be left out.
     Move,
 }
 
@@ -89,22 +89,22 @@ pub async fn restore(call: Call, wanted: ImportOptions, upload: Upload, arrived:
     }
     let mut index = file.index().clone();
     if let Some(found) = &mut index.config.container {
-        change(found, changes);
+        apply_changes(found, changes);
     }
     // A tenant may have written the file, and must not choose the address to which a forward still points.
-    if !call.who.full() && call.view.projects.get(&wanted.project).is_some_and(restriction::restricted) {
+    if !call.who.has_full_access() && call.view.projects.get(&wanted.project).is_some_and(restriction::restricted) {
         index.addresses.clear();
     }
     let left_out = volumes::match_files(&mut index, &volume_files)?;
-    let planned = NewVolumes::plan(&call, &wanted, (index, volume_files), volumes::WITHOUT_VOLUMES)?;
+    let planned = NewVolumes::plan(&call, &wanted, index, volume_files, volumes::WITHOUT_VOLUMES)?;
     let (instance, snapshots, mut warnings) = planned.records(&wanted)?;
-    warnings.extend(reported(left_out));
+    warnings.extend(omission_warnings(left_out));
     let begun = Box::pin(planned.start((instance, snapshots, file), call.clone(), arrived)).await?;
-    // The response ends the body, so it waits for the operation.
-    outcome::warned(outcome::started(&ended(&call, begun).await), warnings)
+    // Sending the response closes the request body, so wait for the operation first.
+    outcome::warned(outcome::started(&wait_for_operation(&call, begun).await), warnings)
 }
 
-fn change(found: &mut wire::Instance, changes: wire::Put) {
+fn apply_changes(found: &mut wire::Instance, changes: wire::Put) {
     found.config.extend(changes.config.unwrap_or_default());
     found.devices.extend(changes.devices.unwrap_or_default());
     if let Some(profiles) = changes.profiles {
@@ -116,14 +116,14 @@ fn is_renamed(wanted: &ImportOptions, index: &Index, found: &wire::Instance) -> 
     wanted.purpose != Purpose::Move && !wanted.name.is_empty() && wanted.name != *old_name(index, found)
 }
 
-/// Whether the instance comes back beside its original, rather than in its place.
-pub(crate) fn is_second(view: &StateView, wanted: &ImportOptions, index: &Index) -> bool {
+/// Whether the instance is restored in addition to its original, rather than as its replacement.
+pub(crate) fn coexists_with_original(view: &StateView, wanted: &ImportOptions, index: &Index) -> bool {
     let found = index.config.container.as_ref();
-    found.is_some_and(|found| is_renamed(wanted, index, found) || translate::is_here(view, &found.config))
+    found.is_some_and(|found| is_renamed(wanted, index, found) || translate::exists_in_cluster(view, &found.config))
 }
 
 /// Like [`record`], without the disks of other instances. The volumes in `own` are restored with it.
-fn separated(
+fn records_without_shared_disks(
     call: &Call,
     wanted: &ImportOptions,
     index: &Index,
@@ -132,22 +132,22 @@ fn separated(
     let view = &call.view;
     let (mut instance, mut snapshots, mut left_out) = record(call, wanted, index)?;
     root::inherit(view, index, &mut instance, &mut snapshots);
-    if is_second(view, wanted, index) && !wanted.share_disks {
-        let is_other = |found: &_| volumes::is_other(view, index, found);
+    if coexists_with_original(view, wanted, index) && !wanted.share_disks {
+        let is_other = |found: &_| volumes::is_unrelated_volume(view, index, found);
         left_out.extend(shared_volumes::detach_all(view, &mut instance, &mut snapshots, own, is_other));
         left_out.extend(shared_volumes::detach_host_paths(view, &mut instance, &mut snapshots));
     }
-    let mut warnings = fit(view, wanted, &mut instance, &mut snapshots, left_out)?;
+    let mut warnings = adapt_to_cluster(view, wanted, &mut instance, &mut snapshots, left_out)?;
     warnings.extend(spec::warnings(view, &instance.project, &instance.spec, None));
     Ok((instance, snapshots, warnings))
 }
 
-/// Takes the disks of others from a new instance, and sets aside the settings that the cluster would refuse. Returns
-/// warnings for these, and for what is already `left_out`.
+/// Detaches the disks of other instances from a new instance, and sets aside the settings that the cluster would
+/// refuse. Returns warnings for these, and for the items already in `left_out`.
 ///
 /// # Errors
 /// A move would lose something.
-pub(crate) fn fit(
+pub(crate) fn adapt_to_cluster(
     view: &StateView,
     wanted: &ImportOptions,
     instance: &mut Instance,
@@ -169,7 +169,7 @@ pub(crate) fn fit(
         Command::Instance(InstanceCommand::Import { instance, snapshots: Vec::new() })
     };
     left_out.extend(set_aside::refused_settings(view, &record.project, &mut instance.spec, import));
-    let warnings = reported(left_out);
+    let warnings = omission_warnings(left_out);
     if wanted.purpose == Purpose::Move && !warnings.is_empty() {
         return Err(Error::Refused(format!(
             "the move would lose settings of the instance or its snapshots, so nothing was changed ({}). Create what is \
@@ -214,17 +214,17 @@ pub(crate) fn record(
     let now = clock::now();
     let mut snapshots = Vec::new();
     for old in &index.snapshots {
-        // The indexes of old releases say nothing of them.
+        // The indexes of old releases do not describe the snapshots.
         let known = index.config.snapshots.iter().find(|snapshot| snapshot.name == *old);
         let translated = place.translate(&known.map_or_else(|| Foreign::from(found), Foreign::from));
         left_out.extend(translated.left_out);
-        let created_at = known.map_or(now, |snapshot| moment(&snapshot.created_at));
+        let created_at = known.map_or(now, |snapshot| parse_time_or_never(&snapshot.created_at));
         snapshots.push(Snapshot {
             id: SnapshotId(uuid::Uuid::now_v7()),
             volume: id.into(),
             name: snapshot_name(old)?,
             created_at: if created_at == Timestamp::NEVER { now } else { created_at },
-            expires_at: known.map_or(Timestamp::NEVER, |snapshot| moment(&snapshot.expires_at)),
+            expires_at: known.map_or(Timestamp::NEVER, |snapshot| parse_time_or_never(&snapshot.expires_at)),
             spec: translated.spec,
             stage: Stage::Receiving,
             size: 0,
@@ -247,8 +247,8 @@ pub(crate) fn record(
     Ok((instance, snapshots, left_out))
 }
 
-/// Returns the pool of the request, or else that of the file if there is one of this name, or else that of the default
-/// profile. If the project cannot put this content into either, returns a pool where it can.
+/// Returns the pool named in the request, or else the pool named in the file if it exists, or else that of the default
+/// profile. If the project may use neither default for this content, returns a pool that it may use.
 pub(crate) fn pool(view: &StateView, project: &ProjectName, wanted: &str, index: &Index) -> Result<PoolName, Error> {
     let is_shown = |pool: &&Pool| !view.projects.get(project).is_some_and(|p| quota::hides_pool(p, &pool.name));
     let (is_disk, owner) = match (&index.config.container, &index.config.volume) {

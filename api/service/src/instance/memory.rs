@@ -9,9 +9,6 @@ use basalt_types::state::Action;
 use crate::error::Error;
 
 /// Checks that the memory of an instance can be saved.
-///
-/// # Errors
-/// Says what keeps it from that.
 pub(crate) fn check(state: &ClusterState, instance: &Instance) -> Result<(), Error> {
     let config = state.expanded_config(&instance.project, &instance.spec);
     let why = match instance.spec.kind {
@@ -25,7 +22,7 @@ pub(crate) fn check(state: &ClusterState, instance: &Instance) -> Result<(), Err
 /// Returns what becomes of an instance's memory when its state changes.
 ///
 /// # Errors
-/// It cannot be saved, or this action has nothing to do with it.
+/// The memory cannot be saved, or `stateful` does not apply to this action.
 pub(crate) fn wanted(state: &ClusterState, instance: &Instance, body: &StatePut) -> Result<Memory, Error> {
     match (body.action, body.stateful) {
         (Some(Action::Stop), true) if instance.spec.ephemeral => Err(Error::invalid(
@@ -33,7 +30,7 @@ pub(crate) fn wanted(state: &ClusterState, instance: &Instance, body: &StatePut)
             "is not supported for ephemeral instances, which are deleted when they stop",
         )),
         (Some(Action::Stop), true) => check(state, instance).map(|()| Memory::Save),
-        // Clients say so if they have seen that there is some.
+        // Clients set `stateful` if they have seen saved memory and want to resume from it.
         (Some(Action::Start), false) if instance.spec.saved_memory().is_some() => Ok(Memory::Forget),
         (Some(Action::Start), _) | (_, false) => Ok(Memory::Usual),
         (_, true) => Err(Error::invalid("stateful", "applies only to start and stop")),

@@ -13,7 +13,7 @@ use crate::outcome::{self, Outcome, Shown};
 pub async fn get(mut call: Call, name: String) -> Shown<ImageMetadata> {
     let instance = call.local_instance(&name).await?;
     let metadata = call.ports.parts.metadata(instance.id).await?;
-    call.happened_to("instance-metadata-retrieved", &instance);
+    call.publish_instance_event("instance-metadata-retrieved", &instance);
     let etag = etag::of(&metadata);
     outcome::tagged(metadata, &etag)
 }
@@ -49,7 +49,7 @@ async fn update(call: &Call, instance: &Instance, wanted: ImageMetadata) -> Outc
     }
     check(&wanted)?;
     call.ports.parts.set_metadata(instance.id, wanted).await?;
-    call.happened_to("instance-metadata-updated", instance);
+    call.publish_instance_event("instance-metadata-updated", instance);
     outcome::done()
 }
 
@@ -66,7 +66,7 @@ fn check(metadata: &ImageMetadata) -> Result<(), Error> {
         if !is_template_name(&template.template) {
             return Err(Error::invalid(field(), format!("{:?} is not the name of a template", template.template)));
         }
-        // Images exist whose list holds an empty text; it means nothing.
+        // Some images have an empty string in `when`, which is ignored.
         let known = ["", "create", "copy", "rename", "start"];
         if let Some(other) = template.when.iter().find(|when| !known.contains(&when.as_str())) {
             return Err(Error::invalid(field(), format!("when: {other:?} is not create, copy, rename or start")));

@@ -32,18 +32,18 @@ pub(crate) fn is_move(call: &Call, body: &Rename) -> bool {
 /// A move as this member would propose it.
 struct Proposal {
     command: Command,
-    /// What the instance becomes.
+    /// The target, project, name and spec of the instance after the move.
     plan: MovePlan,
     guest: Guest,
 }
 
 /// What happens to the guest of an instance that is moved.
 enum Guest {
-    /// It runs on until the last changes are copied, or it is a VM that stays paused.
+    /// The guest keeps running until the cutover, or it is a VM that stays paused.
     RunsOn,
-    /// Its user has to stop it first, for this reason.
+    /// The user has to stop the guest first, for this reason.
     Stops(String),
-    /// It does not run.
+    /// The guest is not running.
     Down,
 }
 
@@ -78,7 +78,7 @@ impl Proposal {
         let planned = Box::new(plan.clone());
         let command = Command::Instance(match guest {
             Guest::RunsOn => {
-                let budget_ms = downtime::for_changes(body.max_downtime_ms, known)?;
+                let budget_ms = downtime::final_transfer_budget(body.max_downtime_ms, known)?;
                 InstanceCommand::MoveRunning { id, to, plan: planned, expect, budget_ms, may_restart: false }
             }
             Guest::Stops(_) | Guest::Down => InstanceCommand::Move { id, to, plan: planned, expect },
@@ -87,8 +87,8 @@ impl Proposal {
     }
 }
 
-/// Returns what happens to the guest. Clients send `live` for stopped instances, too, and some never send it: what counts
-/// is whether the instance runs. `to` is its own member, if it stays there.
+/// Returns what happens to the guest. This depends on whether the instance runs, not on `live`, which some clients send
+/// for stopped instances and others never send. `to` is set only if the instance stays on its member.
 fn guest(view: &StateView, instance: &Instance, plan: &MovePlan, to: Option<NodeId>) -> Guest {
     let stops = |why: &str| Guest::Stops(why.to_owned());
     match view.bound_device(&plan.project, &plan.spec) {
@@ -97,7 +97,7 @@ fn guest(view: &StateView, instance: &Instance, plan: &MovePlan, to: Option<Node
         Some(device) => Guest::Stops(format!("device {device} is tied to this member")),
         None if let Some(why) = view.paused_migration_blocker(instance) => Guest::Stops(why),
         None if view.can_move_unstopped(instance) => {
-            view.volume_that_stops(instance, &plan.project, &plan.spec).map_or(Guest::RunsOn, Guest::Stops)
+            view.volume_live_migration_blocker(instance, &plan.project, &plan.spec).map_or(Guest::RunsOn, Guest::Stops)
         }
         None if instance.phase() == Some(Phase::Frozen) => stops("it is frozen"),
         None => stops("it is about to start or stop"),
@@ -115,14 +115,13 @@ pub(crate) async fn relocate(call: Call, instance: Instance, body: Rename) -> Ou
     if let Guest::Stops(why) = guest {
         stopped::check(&call, &instance, &command, &format!("Stop the instance to move it: {why}"))?;
     }
-    let planned = plan::follow(&call, instance.id, &mut command, &body.planned_member)?;
-    let before = (&instance.project, &instance.spec);
-    let after = (&plan.project, &plan.spec);
-    let warning = spec::lost_interface::warning(&call.view, before, after);
+    let planned = plan::apply_planned_member(&call, instance.id, &mut command, &body.planned_member)?;
+    let warning =
+        spec::lost_interface::warning(&call.view, &instance.project, &instance.spec, &plan.project, &plan.spec);
     let MovePlan { name, project, .. } = plan;
     let alone = body.instance_only || body.container_only;
-    let landing = begin(&call, &instance, command).await?;
-    if let (Some(Choice { node, why }), Some(epoch)) = (planned, landing) {
+    let new_epoch = begin(&call, &instance, command).await?;
+    if let (Some(Choice { node, why }), Some(epoch)) = (planned, new_epoch) {
         // This only records why the instance is there, and is refused if the move has already ended.
         let _ = call.propose(Command::Instance(InstanceCommand::Choose { id: instance.id, epoch, node, why })).await;
     }
@@ -134,8 +133,8 @@ pub(crate) async fn relocate(call: Call, instance: Instance, body: Rename) -> Ou
     };
     let operation = call.start(new, |call, handle| async move {
         let mut result = Map::new();
-        if let Some(landing) = landing
-            && let Some(down) = end(&call, instance.id, landing, live, &handle).await?
+        if let Some(new_epoch) = new_epoch
+            && let Some(down) = end(&call, instance.id, new_epoch, live, &handle).await?
         {
             result.extend(down);
             if let Some(rounds) = wait::rounds(&call.tasks, instance.id).await {
@@ -143,7 +142,7 @@ pub(crate) async fn relocate(call: Call, instance: Instance, body: Rename) -> Ou
             }
         }
         let url = format!("/1.0/instances/{name}");
-        call.happened("instance-migrated", url.clone(), Some(&project));
+        call.publish_event("instance-migrated", url.clone(), Some(&project));
         if alone {
             delete_snapshots(&call, instance.id, &url, &project).await?;
         }
@@ -152,66 +151,69 @@ pub(crate) async fn relocate(call: Call, instance: Instance, body: Rename) -> Ou
     outcome::warned(operation, warning)
 }
 
-/// Moves a running instance to another member within an operation. Where its user wants it does not change.
-pub(crate) async fn shift(call: &Call, instance: &Instance, to: NodeId, handle: &Handle) -> Result<(), Error> {
+/// Moves a running instance to another member within an existing operation. Its configured target does not change.
+pub(crate) async fn move_running(call: &Call, instance: &Instance, to: NodeId, handle: &Handle) -> Result<(), Error> {
     let Instance { id, generation, target, project, name, spec, .. } = instance.clone();
     let url = format!("/1.0/instances/{name}");
     let plan = Box::new(MovePlan { target, project, name, spec });
     let to = Some(to);
     let expect = Some(generation);
     let shift = InstanceCommand::MoveRunning { id, to, plan, expect, budget_ms: None, may_restart: false };
-    if let Some(landing) = begin(call, instance, Command::Instance(shift)).await? {
-        end(call, id, landing, true, handle).await?;
+    if let Some(new_epoch) = begin(call, instance, Command::Instance(shift)).await? {
+        end(call, id, new_epoch, true, handle).await?;
     }
-    call.happened("instance-migrated", url, Some(&instance.project));
+    call.publish_event("instance-migrated", url, Some(&instance.project));
     Ok(())
 }
 
 /// Begins a move. Returns the epoch that the instance gets with its new volume; `None` if there is nothing to transfer, and
 /// the move is done.
 async fn begin(call: &Call, instance: &Instance, command: Command) -> Result<Option<Epoch>, Error> {
-    wait::pool::checked_again(&call.tasks, instance.id.into()).await;
+    wait::pool::await_recovery(&call.tasks, instance.id.into()).await;
     call.propose(command).await?;
     // A quick move may have ended by now.
     let given = call.latest().instances.get(&instance.id).map(|i| i.pending.highest_epoch);
-    Ok(given.filter(|landing| *landing > instance.pending.highest_epoch))
+    Ok(given.filter(|new_epoch| *new_epoch > instance.pending.highest_epoch))
 }
 
 /// Waits for the end of a move. Returns metadata on the downtime, if the move was `live`.
 async fn end(
     call: &Call,
     id: InstanceId,
-    landing: Epoch,
+    new_epoch: Epoch,
     live: bool,
     handle: &Handle,
 ) -> Result<Option<Map<String, Value>>, Error> {
-    let cancelled = live.then(|| Cancelled::new(call, id, landing));
-    let moved = wait::moved(&call.tasks, (id, landing), live, handle).await;
-    cancelled.into_iter().for_each(Cancelled::over);
+    let cancelled = live.then(|| AbortGuard::new(call, id, new_epoch));
+    let moved = wait::moved(&call.tasks, id, new_epoch, live, handle).await;
+    cancelled.into_iter().for_each(AbortGuard::disarm);
     moved
 }
 
-/// Aborts a move when its operation is cancelled, which ends whatever waits for it.
-struct Cancelled {
+/// Aborts a migration when it is dropped, which happens when the operation is cancelled.
+struct AbortGuard {
     call: Call,
     abort: Option<InstanceCommand>,
 }
 
-impl Cancelled {
+impl AbortGuard {
     fn new(call: &Call, id: InstanceId, target_epoch: Epoch) -> Self {
-        Cancelled { call: call.clone(), abort: Some(abort(id, target_epoch)) }
+        AbortGuard { call: call.clone(), abort: Some(abort(id, target_epoch)) }
     }
 
-    fn over(mut self) {
+    fn disarm(mut self) {
         self.abort = None;
     }
 }
 
-impl Drop for Cancelled {
+impl Drop for AbortGuard {
     fn drop(&mut self) {
         // This member's operations also end when it is restarted, which is no reason to abort a move.
         let is_stopping = self.call.tasks.spawner.shutdown().is_cancelled();
-        let Some(abort) = self.abort.take().filter(|_| !is_stopping) else { return };
+        if is_stopping {
+            return;
+        }
+        let Some(abort) = self.abort.take() else { return };
         let call = self.call.clone();
         self.call.tasks.spawner.spawn("abort move", async move {
             if let Err(error) = call.propose(Command::Instance(abort)).await {
@@ -235,7 +237,7 @@ async fn delete_snapshots(call: &Call, id: InstanceId, url: &str, project: &Proj
             Err(error) => return Err(error),
         }
         wait::snapshot::gone(&call.tasks, id.into(), snapshot.id).await?;
-        call.happened("instance-snapshot-deleted", format!("{url}/snapshots/{}", snapshot.name), Some(project));
+        call.publish_event("instance-snapshot-deleted", format!("{url}/snapshots/{}", snapshot.name), Some(project));
     }
     Ok(())
 }

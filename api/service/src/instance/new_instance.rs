@@ -23,7 +23,10 @@ pub(crate) fn name(call: &Call, project: &ProjectName, given: &str) -> Result<In
 pub fn target(call: &Call, project: &ProjectName) -> Result<Target, Error> {
     let wanted = named_target(call)?;
     // Callers with full access may place instances anywhere.
-    let Some(project) = call.view.projects.get(project).filter(|_| !call.who.full()) else { return Ok(wanted) };
+    if call.who.has_full_access() {
+        return Ok(wanted);
+    }
+    let Some(project) = call.view.projects.get(project) else { return Ok(wanted) };
     let open = match &wanted {
         Target::Any => true,
         Target::Member(_) => !restriction::blocks(project, &keys::project::RESTRICTED_CLUSTER_TARGET),
@@ -44,7 +47,7 @@ pub fn target(call: &Call, project: &ProjectName) -> Result<Target, Error> {
 fn named_target(call: &Call) -> Result<Target, Error> {
     match call.target().map(|t| (t, t.strip_prefix('@'))) {
         None => Ok(Target::Any),
-        Some((_, Some(group))) if call.view.means_everybody(group) => Ok(Target::Any),
+        Some((_, Some(group))) if call.view.is_implicit_default_group(group) => Ok(Target::Any),
         Some((_, Some(group))) => {
             let name = GroupName::from_str(group).map_err(|e| Error::invalid("target", e))?;
             if call.view.groups.contains_key(&name) {

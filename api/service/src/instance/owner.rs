@@ -21,7 +21,9 @@ impl Call {
             Some(_) => Some("refreshed"),
             None => instance.is_being_rebuilt().then_some("rebuilt"),
         };
-        if let Some(replaces) = replaces.filter(|_| self.parameters.writes) {
+        if self.parameters.writes
+            && let Some(replaces) = replaces
+        {
             return Err(Error::Conflict(format!("Instance {name:?} is being {replaces}: wait for that to finish")));
         }
         let (owner, _) =
@@ -44,7 +46,7 @@ fn runs(instance: &Instance) -> Result<(), Error> {
     match instance.phase() {
         Some(Phase::Running) => Ok(()),
         Some(Phase::Frozen) => Err(Error::Refused("Instance is frozen".into())),
-        // A failed request says nothing about the guest, so the guest itself is asked.
+        // A failed state request does not show whether the guest runs, so this request is passed on to the guest.
         Some(Phase::Failed) => Ok(()),
         Some(Phase::Stopped) | None => Err(Error::Refused("Instance is not running".into())),
     }

@@ -1,4 +1,5 @@
-//! Tells why an instance is on its member, and where a new one would go. Tenants learn nothing about the load of members.
+//! Explains why an instance is on its member, and where a new one would be placed. Tenants learn nothing about the load
+//! of members.
 
 use basalt_model::command::InstanceCommand;
 use basalt_model::instance::{Cause, Instance, Origin, Placed};
@@ -37,8 +38,8 @@ pub fn explained(call: &Call, instance: &Instance) -> Option<Placement> {
             ("failover", format!("Taken over when {from} was lost"), Some(rule))
         }
     };
-    let reason =
-        rule.filter(|_| load::is_shown_to(&call.who)).map(|rule| if why.is_empty() { rule } else { why.as_str() });
+    let rule = if load::is_shown_to(&call.who) { rule } else { None };
+    let reason = rule.map(|rule| if why.is_empty() { rule } else { why.as_str() });
     Some(Placement { cause: cause.into(), message, reason: reason.unwrap_or_default().into() })
 }
 
@@ -52,7 +53,7 @@ pub fn plan(call: &Call, mut body: Post) -> Shown<Plan> {
         body.source = Source { kind: "none".into(), ..Source::default() };
     }
     let instance = create::instance(call, body)?;
-    create::check_lacks(call, &instance)?;
+    create::check_project_requirements(call, &instance)?;
     let mut state = ClusterState::clone(&call.view);
     state.apply(&Command::Instance(InstanceCommand::Create(Box::new(instance.clone()))))?;
     outcome::shown(match load::shown_choice(&call.who, first_choice(&state, &call.loads(), &instance)) {

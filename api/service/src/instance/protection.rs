@@ -1,4 +1,5 @@
-//! Keeps the protection that an instance had from its profiles, which may be missing or different when it comes back.
+//! Preserves the security settings that an instance had from its profiles, which may be missing or different when it is
+//! restored or copied.
 
 use basalt_model::instance::Spec;
 use basalt_model::keys::{self, Key, instance, nic};
@@ -15,8 +16,8 @@ const FILTERS: [&str; 4] = [
     nic::SECURITY_PORT_ISOLATION.name(),
 ];
 
-/// Gives the interfaces that `spec` inherits the filters that they have in `saved`, the expanded devices of that time.
-/// An additional interface is masked if it would bypass them.
+/// Gives the interfaces that `spec` inherits the filters that they have in `saved`, the expanded devices at the time of
+/// saving. An additional interface is masked if it would bypass the filters.
 pub(crate) fn keep_filters(view: &StateView, project: &ProjectName, spec: &mut Spec, saved: &Devices) {
     let was_filtered = saved.values().any(is_filtered);
     for (name, properties) in view.expanded_devices(project, spec) {
@@ -52,7 +53,7 @@ fn is_filtered(properties: &Map) -> bool {
 }
 
 fn with_filters_of(saved: &Map, mut properties: Map) -> Map {
-    // Another list may allow more, so only the same lists and default actions are known to be as strict.
+    // Another ACL may allow more, so only the same ACLs and default actions are known to be as strict.
     let is_of_acls = |key: &str| key.starts_with(nic::SECURITY_ACLS.name());
     if saved.keys().any(|key| is_of_acls(key)) {
         properties.retain(|key, _| !is_of_acls(key));
@@ -72,10 +73,10 @@ fn with_filters_of(saved: &Map, mut properties: Map) -> Map {
     properties
 }
 
-/// Sets the security keys for which the profiles of `spec` are less strict than `saved`, the expanded configuration of
-/// that time.
+/// Sets the security keys for which the profiles of `spec` are less strict than `saved`, the expanded configuration at
+/// the time of saving.
 pub(crate) fn keep_security(view: &StateView, project: &ProjectName, spec: &mut Spec, saved: &Map) {
-    // Old backup files do not record it.
+    // Old backup files do not record the expanded configuration.
     if saved.is_empty() {
         return;
     }

@@ -12,7 +12,7 @@ use serde_json::Map;
 use super::{delete, image_source, stopped, volatile};
 use crate::call::Call;
 use crate::error::{Error, refuse};
-use crate::image::source::cached;
+use crate::image::source::cache_options;
 use crate::operation::{Handle, New};
 use crate::outcome::{Metadata, Outcome};
 use crate::{pull, wait};
@@ -20,15 +20,15 @@ use crate::{pull, wait};
 /// Replaces the root file system with an empty one or with that of an image.
 pub async fn rebuild(call: Call, name: String, body: Rebuild) -> Outcome {
     let instance = call.instance(&name)?;
-    delete::may_be_replaced(&call, &instance)?;
-    reachable(&call, &instance)?;
+    delete::check_replaceable(&call, &instance)?;
+    check_owner_online(&call, &instance)?;
     let mut source = body.source;
     if !matches!(source.kind.as_str(), "image" | "none") {
         return Err(Error::invalid("source.type", format!("{:?} is not one of image, none", source.kind)));
     }
     let remote_copy = image_source::remote_copy(&call, &mut source, instance.spec.kind.as_str())?;
     let Some(wanted) = remote_copy else {
-        let spec = rebuilt(&call, &instance, &source)?;
+        let spec = rebuilt_spec(&call, &instance, &source)?;
         let epoch = begin(&call, &instance, spec).await?;
         return finish(&call, instance, epoch);
     };
@@ -36,29 +36,29 @@ pub async fn rebuild(call: Call, name: String, body: Rebuild) -> Outcome {
     if call.view.snapshots_of(instance.id).next().is_some() {
         return Err(Error::Refused(format!("Instance {name} has snapshots, which would be lost: delete them")));
     }
-    let requests = cached(&call, &wanted)?;
+    let options = cache_options(&call, &wanted)?;
     let empty = Spec { origin: Origin::Empty, ..instance.spec.clone() };
     stopped::check(&call, &instance, &request(&instance, empty), running::REBUILD)?;
     let new = New { may_cancel: true, ..call.instance_operation("Rebuilding instance", &instance) };
     call.start(new, |call, handle| async move {
         let mut call = call;
-        let fingerprint = pull::pull(&call.tasks, &wanted, &requests, &handle).await?;
+        let fingerprint = pull::pull(&call.tasks, &wanted, &options, &handle).await?;
         handle.commit();
         call.view = call.latest();
         let instance = call.instance(&name)?;
-        delete::may_be_replaced(&call, &instance)?;
-        let spec = rebuilt(&call, &instance, &image_source::local(&fingerprint))?;
+        delete::check_replaceable(&call, &instance)?;
+        let spec = rebuilt_spec(&call, &instance, &image_source::local(&fingerprint))?;
         let epoch = begin(&call, &instance, spec).await?;
-        done(&call, &instance, epoch, &handle).await
+        wait_for_rebuild(&call, &instance, epoch, &handle).await
     })
 }
 
 /// Checks that the instance's owner is online.
-pub(crate) fn reachable(call: &Call, instance: &Instance) -> Result<(), Error> {
+pub(crate) fn check_owner_online(call: &Call, instance: &Instance) -> Result<(), Error> {
     refuse(wait::lost_owner(&call.view, instance.id))
 }
 
-fn rebuilt(call: &Call, instance: &Instance, source: &Source) -> Result<Spec, Error> {
+fn rebuilt_spec(call: &Call, instance: &Instance, source: &Source) -> Result<Spec, Error> {
     let image = image_source::source(call, source)?;
     let mut spec = instance.spec.clone();
     if let Some(image) = image.as_ref().filter(|image| image.kind != spec.kind) {
@@ -66,7 +66,7 @@ fn rebuilt(call: &Call, instance: &Instance, source: &Source) -> Result<Spec, Er
     }
     let fingerprint = image.as_ref().map(|image| image.fingerprint.clone());
     spec.origin = fingerprint.map_or(Origin::Empty, Origin::Image);
-    spec.describe_image(image.iter().flat_map(said).collect());
+    spec.set_image_config(image.iter().flat_map(image_keys).collect());
     if let Some(image) = image {
         spec.architecture = image.architecture;
     }
@@ -74,14 +74,14 @@ fn rebuilt(call: &Call, instance: &Instance, source: &Source) -> Result<Spec, Er
 }
 
 /// Returns the config keys that describe an image.
-fn said(image: &Image) -> impl Iterator<Item = (String, String)> {
+fn image_keys(image: &Image) -> impl Iterator<Item = (String, String)> {
     let own = image.properties.iter().map(|(key, value)| (instance::IMAGE.with(key), value.clone()));
     own.chain([(instance::VOLATILE_BASE_IMAGE.to_string(), image.fingerprint.to_string())])
 }
 
 /// Returns the command that rebuilds the instance as `spec` says.
 fn request(instance: &Instance, mut spec: Spec) -> Command {
-    volatile::change_past(&mut spec.config);
+    volatile::new_generation_uuid(&mut spec.config);
     let id = instance.id;
     let expect = Some(instance.generation);
     let rebuild = InstanceCommand::Rebuild { id, spec: Box::new(spec), snapshots_too: false, at: clock::now(), expect };
@@ -101,11 +101,11 @@ async fn begin(call: &Call, instance: &Instance, spec: Spec) -> Result<Epoch, Er
 fn finish(call: &Call, instance: Instance, epoch: Epoch) -> Outcome {
     let new = call.instance_operation("Rebuilding instance", &instance);
 
-    call.start(new, |call, handle| async move { done(&call, &instance, epoch, &handle).await })
+    call.start(new, |call, handle| async move { wait_for_rebuild(&call, &instance, epoch, &handle).await })
 }
 
-async fn done(call: &Call, instance: &Instance, epoch: Epoch, handle: &Handle) -> Metadata {
+async fn wait_for_rebuild(call: &Call, instance: &Instance, epoch: Epoch, handle: &Handle) -> Metadata {
     wait::rebuilt(&call.tasks, instance.id, epoch, handle).await?;
-    call.happened_to("instance-updated", instance);
+    call.publish_instance_event("instance-updated", instance);
     Ok(Map::new())
 }

@@ -14,7 +14,7 @@ use crate::call::Call;
 use crate::error::Error;
 use crate::spec;
 
-/// Connects the interfaces that fit now. Returns a warning for each of the others.
+/// Reconnects the interfaces that are valid again. Returns a warning for each of the others.
 pub(super) async fn interfaces(call: &Call, instance: &Instance) -> Vec<String> {
     let mut warnings = Vec::new();
     // Saved memory depends on the devices that the guest had.
@@ -36,13 +36,13 @@ pub(super) async fn interfaces(call: &Call, instance: &Instance) -> Vec<String> 
 async fn restore_addresses(call: &Call, id: InstanceId) -> Vec<String> {
     let view = call.latest();
     let Some(instance) = view.instances.get(&id) else { return Vec::new() };
-    let mut former = addresses::remembered(&instance.spec);
+    let mut former = addresses::former_addresses(&instance.spec);
     former.retain(|name, _| settings(&instance.spec, name).is_none());
     if former.is_empty() {
         return Vec::new();
     }
     let warnings = addresses::reassign(call, id, &former).await;
-    // Last, so that the next start completes what a crash has interrupted.
+    // The former addresses are removed last, so that the next start repeats the work after a crash.
     if let Some((_, epoch)) = instance.placement.owner() {
         let set = former.keys().map(|name| (former_ipv4(name), None)).collect();
         if let Err(error) = call.propose(Command::Instance(InstanceCommand::SetVolatile { id, epoch, set })).await {
@@ -52,7 +52,7 @@ async fn restore_addresses(call: &Call, id: InstanceId) -> Vec<String> {
     warnings
 }
 
-/// Returns the interface that a device stands for, if it was set aside.
+/// Returns the original interface settings of a device, if it is an interface that was set aside.
 fn settings(spec: &Spec, name: &str) -> Option<Map> {
     let mut properties = spec.devices.get(name).filter(|device| disk::TYPE.text(device) == Some("none"))?.clone();
     properties.remove(MARKER)?;
@@ -74,6 +74,6 @@ async fn connect(call: &Call, id: InstanceId, name: &str) -> Result<(), Error> {
     let spec = Box::new(volatile::without_present(&present.spec, changed));
     let update = InstanceCommand::UpdateSpec { id, expect: Some(present.generation), spec };
     call.propose(Command::Instance(update)).await?;
-    call.happened_to("instance-updated", present);
+    call.publish_instance_event("instance-updated", present);
     Ok(())
 }

@@ -8,18 +8,18 @@ use basalt_model::{ClusterState, Command, InstanceName, ProjectName, SnapshotId}
 use basalt_types::instance::{Post, Source};
 use serde_json::Map;
 
-use super::rebuild::reachable;
+use super::rebuild::check_owner_online;
 use super::shared_volumes::{self, SourceLocation};
 use super::{copy, copy_volumes, delete, refresh_config, stopped};
-use crate::backup::reported;
+use crate::backup::omission_warnings;
 use crate::call::Call;
 use crate::error::Error;
 use crate::outcome::{self, Outcome};
 use crate::spec::unfulfilled::drop_unusable_failover;
 use crate::wait;
 
-/// Refusal for a guest that runs.
-pub(crate) const RUNS: &str = "Cannot refresh a running instance";
+/// Error message for the refresh of a running instance.
+pub(crate) const RUNNING_ERROR: &str = "Cannot refresh a running instance";
 
 /// Returns the instance to refresh; `None` if it does not exist and has to be copied instead.
 pub(crate) fn target(call: &Call, body: &Post) -> Result<Option<Instance>, Error> {
@@ -30,14 +30,14 @@ pub(crate) fn target(call: &Call, body: &Post) -> Result<Option<Instance>, Error
 
 /// Gives `target` the content of its source, and the same snapshots if snapshots are copied at all.
 pub(crate) async fn refresh(call: Call, target: Instance, body: Post) -> Outcome {
-    delete::may_be_replaced(&call, &target)?;
-    reachable(&call, &target)?;
+    delete::check_replaceable(&call, &target)?;
+    check_owner_online(&call, &target)?;
     let project: ProjectName = call.project()?;
     let (source, point, _) = copy::source(&call, &project, &body)?;
     if source.id == target.id {
         return Err(Error::invalid("source.source", "an instance cannot be refreshed from itself"));
     }
-    readable(&call, &source, point.is_none())?;
+    check_source(&call, &source, point.is_none())?;
     if point.is_none() {
         copy_volumes::check_refresh(&call.view, &source, &target, &body)?;
     }
@@ -45,19 +45,20 @@ pub(crate) async fn refresh(call: Call, target: Instance, body: Post) -> Outcome
     let (snapshots, obsolete) = if alone {
         Default::default()
     } else {
-        differences(&call, (&source, &target), body.source.refresh_exclude_older)
+        differences(&call, &source, &target, body.source.refresh_exclude_older)
     };
     let (wanted, warnings) = configuration(&call, &source, &target, &body)?;
     call.trace_instance("read-for-copy", &source);
-    let content = (CopyOf { source: source.id, point, snapshots }, obsolete);
-    outcome::warned(in_place(call, target, content, wanted, body.source).await, warnings)
+    let content = CopyOf { source: source.id, point, snapshots };
+    outcome::warned(refresh_in_place(call, target, content, obsolete, wanted, body.source).await, warnings)
 }
 
 /// Returns the snapshots missing from `target`, each with the id that it gets there, and those that only `target` has.
 /// With `exclude_older`, snapshots older than the newest common one do not count as missing.
 fn differences(
     call: &Call,
-    (source, target): (&Instance, &Instance),
+    source: &Instance,
+    target: &Instance,
     exclude_older: bool,
 ) -> (Vec<(SnapshotId, SnapshotId)>, Vec<SnapshotId>) {
     let theirs = call.view.snapshots_of_any(source.id.into());
@@ -68,7 +69,7 @@ fn differences(
     (missing, found.obsolete)
 }
 
-/// Returns the spec that `target` gets, and warnings. Without one, only its content is refreshed.
+/// Returns the spec that `target` gets, and warnings. If the spec is `None`, only the content is refreshed.
 fn configuration(
     call: &Call,
     source: &Instance,
@@ -79,10 +80,10 @@ fn configuration(
     let new = match copy::spec(call, &target.project, body, &target.spec.devices) {
         Ok(new) => new,
         Err(why) if has_changes => return Err(why),
-        Err(why) => return Ok((None, vec![refresh_config::unchanged(target, &why)])),
+        Err(why) => return Ok((None, vec![refresh_config::unchanged_warning(target, &why)])),
     };
     check_member(call, target)?;
-    let kept = not_changed(call, source, target, &new);
+    let kept = ignored_settings_warning(call, source, target, &new);
     // A key in the request also replaces one that the copy would keep.
     let mut given = new.config.clone();
     given.retain(|key, _| body.config.contains_key(key) && VOLATILE.rest(key).is_none());
@@ -95,12 +96,16 @@ fn configuration(
     };
     let shared = shared_volumes::keep_own(&call.view, target, &mut wanted, SourceLocation::ThisCluster, is_asked);
     let mut warnings: Vec<String> =
-        kept.into_iter().chain(shared).chain(refresh_config::lost(target, &wanted)).collect();
-    warnings.extend(reported(Vec::from_iter(drop_unusable_failover(&call.view, &target.project, &mut wanted))));
+        kept.into_iter().chain(shared).chain(refresh_config::lost_settings_warning(target, &wanted)).collect();
+    warnings.extend(omission_warnings(Vec::from_iter(drop_unusable_failover(
+        &call.view,
+        &target.project,
+        &mut wanted,
+    ))));
     Ok((Some(wanted), warnings))
 }
 
-/// Refuses another member than that of the copy, whose user would expect the data to be there.
+/// Refuses a request that targets a different member than the copy's owner, because a refresh does not move the copy.
 fn check_member(call: &Call, copy: &Instance) -> Result<(), Error> {
     let Some(owner) = copy.placement.owner().and_then(|(node, _)| call.view.members.get(&node)) else { return Ok(()) };
     if call.target().is_some_and(|name| !name.starts_with('@') && name != owner.name.as_str()) {
@@ -111,7 +116,7 @@ fn check_member(call: &Call, copy: &Instance) -> Result<(), Error> {
 }
 
 /// Returns a warning if the request asks for something that only a `new` copy can get.
-fn not_changed(call: &Call, source: &Instance, target: &Instance, new: &Spec) -> Option<String> {
+fn ignored_settings_warning(call: &Call, source: &Instance, target: &Instance, new: &Spec) -> Option<String> {
     let pool = |instance: &Instance| call.view.root_pool(&instance.project, &instance.spec);
     let asked = [
         ("storage pool", ![pool(source), pool(target)].contains(&call.view.root_pool(&target.project, new))),
@@ -121,11 +126,12 @@ fn not_changed(call: &Call, source: &Instance, target: &Instance, new: &Spec) ->
     (!kept.is_empty()).then(|| format!("{} exists already, and keeps its {}", target.name, kept.join(" and its ")))
 }
 
-/// Sends only what has changed.
-async fn in_place(
+/// Refreshes the copy in place, transferring only what has changed.
+async fn refresh_in_place(
     call: Call,
     target: Instance,
-    (source, obsolete): (CopyOf, Vec<SnapshotId>),
+    source: CopyOf,
+    obsolete: Vec<SnapshotId>,
     wanted: Option<Spec>,
     options: Source,
 ) -> Outcome {
@@ -136,7 +142,7 @@ async fn in_place(
         let obsolete = obsolete.clone();
         Command::Instance(InstanceCommand::Refresh { id, source, obsolete, expect })
     };
-    stopped::check(&call, &target, &command(None), RUNS)?;
+    stopped::check(&call, &target, &command(None), RUNNING_ERROR)?;
     // A refresh that is refused must not change the size.
     ClusterState::clone(&call.view).apply(&command(None))?;
     let generation = match &wanted {
@@ -144,7 +150,7 @@ async fn in_place(
         None => target.generation,
     };
     call.propose(command(Some(generation))).await?;
-    // There is no job if it has ended already.
+    // There is no job if the refresh has already ended.
     let job = call.latest().instances.get(&id).and_then(Instance::job).map_or(0, |job| job.number);
     let new = call.instance_operation("Refreshing instance", &target);
     call.start(new, |call, handle| async move {
@@ -156,23 +162,23 @@ async fn in_place(
         {
             handle.metadata("warning", warning.into());
         }
-        call.happened_to("instance-updated", &target);
+        call.publish_instance_event("instance-updated", &target);
         copy_volumes::refresh(&call, source_id, id, &options).await?;
         Ok(Map::new())
     })
 }
 
-/// Checks that the source can be copied. `present` says that its present state is copied, not a snapshot.
-fn readable(call: &Call, source: &Instance, present: bool) -> Result<(), Error> {
-    if present && source.runs() && source.spec.kind == Kind::VirtualMachine && !copied_at_once(call, source) {
+/// Checks that the source can be copied. `present` means that its current state is copied, not a snapshot.
+fn check_source(call: &Call, source: &Instance, present: bool) -> Result<(), Error> {
+    if present && source.runs() && source.spec.kind == Kind::VirtualMachine && !has_atomic_copy(call, source) {
         let why = format!("Virtual machine {} is running: stop it first, or copy one of its snapshots", source.name);
         return Err(Error::Refused(why));
     }
-    reachable(call, source)
+    check_owner_online(call, source)
 }
 
 /// Whether the disk copy is a point-in-time copy, unaffected by a running VM.
-fn copied_at_once(call: &Call, source: &Instance) -> bool {
+fn has_atomic_copy(call: &Call, source: &Instance) -> bool {
     let pool = call.view.root_pool(&source.project, &source.spec).and_then(|name| call.view.pools.get(&name));
     source.placement.owner().is_some() && pool.is_some_and(|pool| pool.kind.copies_at_once())
 }

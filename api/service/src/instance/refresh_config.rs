@@ -3,7 +3,8 @@
 //! ```text
 //!   a larger root size --> the new content --> everything else
 //! ```
-//! The content may not fit otherwise, and after a failed refresh the old content keeps the configuration that it needs.
+//! The root disk grows first, because the new content may not fit otherwise. The rest changes last, so that after a
+//! failed refresh the old content keeps the configuration that it needs.
 
 use basalt_model::command::InstanceCommand;
 use basalt_model::instance::{Instance, Kind, Spec};
@@ -18,21 +19,22 @@ use crate::call::Call;
 use crate::error::Error;
 use crate::spec;
 
-/// Returns what becomes of `copy`, given the spec of a `new` copy. It keeps its identity, its pool, the protection of its
-/// data, and whether it starts with its host. The disk of a VM, and any other that only grows, does not shrink.
+/// Returns the spec of `copy` after a refresh, given the spec that a `new` copy would have. The copy keeps its
+/// identity, its pool, its data protection settings, and `boot.autostart`. Disks that cannot shrink, such as those of
+/// VMs, keep their size.
 pub(crate) fn wanted(view: &StateView, copy: &Instance, mut new: Spec) -> Spec {
     let project = &copy.project;
     let present = &copy.spec;
     new.config.retain(|key, _| instance::VOLATILE.rest(key).is_none());
     for key in [instance::SECURITY_PROTECTION_DELETE.name(), instance::BOOT_AUTOSTART.name()] {
-        take(&mut new.config, &present.config, key);
+        copy_key(&mut new.config, &present.config, key);
     }
     keep_protection(view, copy, &mut new);
     if let Some(((name, given), (_, own))) = view.root_device(project, &new).zip(view.root_device(project, present)) {
         let mut root = given.clone();
-        take(&mut root, &own, disk::POOL.name());
+        copy_key(&mut root, &own, disk::POOL.name());
         if present.kind == Kind::VirtualMachine && size(present.kind, &own) > size(present.kind, &root) {
-            take(&mut root, &own, disk::SIZE.name());
+            copy_key(&mut root, &own, disk::SIZE.name());
         }
         if root != given {
             new.devices.insert(name, root);
@@ -42,8 +44,8 @@ pub(crate) fn wanted(view: &StateView, copy: &Instance, mut new: Spec) -> Spec {
     Spec { kind: present.kind, origin: present.origin.clone(), ephemeral: present.ephemeral, ..new }
 }
 
-/// Returns a warning with the keys, devices and profiles that `copy` has, and is not `wanted` to have.
-pub(crate) fn lost(copy: &Instance, wanted: &Spec) -> Option<String> {
+/// Returns a warning that lists the keys, devices and profiles that `copy` has and `wanted` lacks.
+pub(crate) fn lost_settings_warning(copy: &Instance, wanted: &Spec) -> Option<String> {
     let own = &copy.spec;
     let is_users = |key: &&String| instance::VOLATILE.rest(key).is_none() && !instance::describes_image(key);
     let keys = own.config.keys().filter(is_users).filter(|key| !wanted.config.contains_key(*key)).cloned();
@@ -56,15 +58,15 @@ pub(crate) fn lost(copy: &Instance, wanted: &Spec) -> Option<String> {
     (!lost.is_empty()).then(|| format!("{} loses what its source does not have: {}", copy.name, lost.join(", ")))
 }
 
-/// Enlarges the root disk of `copy` to the size that it is `wanted` to have. Returns its generation after that. If this
-/// is refused, the content may still fit, and [`finish`] says why.
+/// Enlarges the root disk of `copy` to its size in `wanted`, and returns the resulting generation. A refusal is
+/// ignored, because the content may still fit, and [`finish`] reports the reason.
 pub(crate) async fn grow(call: &Call, copy: &Instance, wanted: &Spec) -> Generation {
     let root = |spec: &Spec| call.view.root_device(&copy.project, spec);
     let Some(((name, mut own), (_, new))) = root(&copy.spec).zip(root(wanted)) else { return copy.generation };
     if size(wanted.kind, &new) <= size(wanted.kind, &own) {
         return copy.generation;
     }
-    take(&mut own, &new, disk::SIZE.name());
+    copy_key(&mut own, &new, disk::SIZE.name());
     let mut spec = copy.spec.clone();
     spec.devices.insert(name, own);
     update(call, copy, spec).await.map_or(copy.generation, |()| copy.generation.next())
@@ -82,11 +84,11 @@ pub(crate) async fn finish(call: &Call, id: InstanceId, mut wanted: Spec) -> Opt
         Ok(spec) => update(call, copy, spec).await.err()?,
         Err(why) => why,
     };
-    Some(unchanged(copy, &why))
+    Some(unchanged_warning(copy, &why))
 }
 
 /// Returns the warning for a copy that cannot have the configuration of its source.
-pub(crate) fn unchanged(copy: &Instance, why: &Error) -> String {
+pub(crate) fn unchanged_warning(copy: &Instance, why: &Error) -> String {
     format!("{} keeps its old configuration: {why}", copy.name)
 }
 
@@ -100,8 +102,8 @@ fn size(kind: Kind, root: &Map) -> u64 {
     disk::SIZE.of(root).filter(|size| *size > 0).unwrap_or(if kind == Kind::Container { u64::MAX } else { DISK_SIZE })
 }
 
-/// Gives `key` the value that it has in `from`, which may be none.
-fn take(to: &mut Map, from: &Map, key: &str) {
+/// Copies the value of `key` from `from`, or removes the key if it is unset there.
+fn copy_key(to: &mut Map, from: &Map, key: &str) {
     match from.get(key) {
         Some(value) => to.insert(key.to_owned(), value.clone()),
         None => to.remove(key),

@@ -1,5 +1,5 @@
-//! Restores a snapshot of an instance: content, configuration, devices and profiles. What the snapshot refers to may have
-//! been deleted since: it is set aside, and the operation says so. Backups and standby copies continue as they are now.
+//! Restores a snapshot of an instance: content, configuration, devices and profiles. Settings that refer to deleted
+//! objects are set aside, and the operation reports them. The current settings for backups and standby copies are kept.
 //! A caller who may not edit the instance restores only its content.
 
 use std::collections::BTreeSet;
@@ -14,7 +14,7 @@ use basalt_model::{ClusterState, Command, InstanceId, StateView};
 use basalt_port::clock;
 use serde_json::{Map, json};
 
-use super::adapt::{keep_root, lost_devices, lost_profiles, reported};
+use super::adapt::{describe_omissions, keep_root, lost_devices, lost_profiles};
 use super::shared_volumes::{self, SourceLocation};
 use super::{address, delete, find_snapshot, protection, set_aside, volatile};
 use crate::call::Call;
@@ -26,13 +26,13 @@ use crate::wait;
 /// A running guest is killed: its changes since the snapshot are discarded anyway.
 const KILL: StopMode = StopMode { force: true, timeout_secs: None };
 
-/// `given` is the name of a snapshot, with or without the instance name in front.
+/// Restores a snapshot. `given` is its name, with or without the instance name in front.
 pub(crate) async fn restore(call: &Call, instance: &Instance, given: &str, stateful: bool) -> Outcome {
     let short = given.strip_prefix(&format!("{}/", instance.name)).unwrap_or(given);
     let wanted = find_snapshot::find(call, instance, short)?;
-    delete::may_be_replaced(call, instance)?;
+    delete::check_replaceable(call, instance)?;
     refuse(wait::lost_owner(&call.view, instance.id))?;
-    let memory = wanted.spec.saved_memory().filter(|_| stateful);
+    let memory = if stateful { wanted.spec.saved_memory() } else { None };
     if stateful && memory.is_none() {
         return Err(Error::invalid("stateful", format!("snapshot {} has no memory", wanted.name)));
     }
@@ -56,13 +56,15 @@ pub(crate) async fn restore(call: &Call, instance: &Instance, given: &str, state
     if !may_edit {
         spec = only_content;
     }
-    // An empty value replaces what was saved with the disk until now.
+    // An empty value discards the instance's current saved memory.
     for key in [keys::VOLATILE_LAST_STATE_MEMORY.name(), keys::VOLATILE_LAST_STATE_MEMORY_SIZE.name()] {
         if instance.spec.config.contains_key(key) {
             spec.config.insert(key.to_owned(), String::new());
         }
     }
-    spec.config.extend(wanted.spec.saved_memory_keys().filter(|_| stateful));
+    if stateful {
+        spec.config.extend(wanted.spec.saved_memory_keys());
+    }
     let mut warnings = Vec::new();
     if may_edit {
         warnings = adapt_disks_and_addresses(&call.view, instance, &wanted, stateful, &mut spec);
@@ -98,13 +100,13 @@ pub(crate) async fn restore(call: &Call, instance: &Instance, given: &str, state
         if memory.is_some() && phase == Phase::Stopped {
             start(&call, id).await?;
         }
-        call.happened("instance-restored", format!("/1.0/instances/{name}"), Some(&project));
+        call.publish_event("instance-restored", format!("/1.0/instances/{name}"), Some(&project));
         Ok(Map::new())
     })
 }
 
-/// Withdraws the last start of a guest that has powered off or failed to start: the restore would repeat it. This is not
-/// part of apply, whose result must be the same on members of earlier releases.
+/// Withdraws the last start request of a guest that has powered off or failed to start, because the restore would
+/// repeat it. The state machine cannot do this, as its result must be the same on members of earlier releases.
 async fn stay_stopped(call: &Call, instance: &Instance) -> Result<(), Error> {
     let is_down = !instance.may_run() && !instance.current_report().is_some_and(Report::starts_by_itself);
     // A stop can delete an ephemeral instance.
@@ -119,8 +121,8 @@ fn command(instance: &Instance, wanted: &Snapshot, spec: &Spec) -> Command {
     Command::Instance(InstanceCommand::Restore { id: instance.id, snapshot: wanted.id, spec, stop: KILL })
 }
 
-/// Makes the cluster accept `spec`, and returns warnings. A copied snapshot has the disks and the fixed addresses of another
-/// instance, so this one keeps its own.
+/// Adjusts `spec` so that the cluster accepts it, and returns warnings. A copied snapshot has the disks and the fixed
+/// addresses of another instance, so this instance keeps its own.
 fn adapt_disks_and_addresses(
     view: &StateView,
     instance: &Instance,
@@ -133,21 +135,27 @@ fn adapt_disks_and_addresses(
     if keys::VOLATILE_UUID.text(&wanted.spec.config) != keys::VOLATILE_UUID.text(&instance.spec.config) {
         warnings = shared_volumes::keep_own(view, instance, spec, SourceLocation::ThisCluster, |_| false);
     }
-    // Only after a refusal, as addresses that the instance itself holds count as taken. Saved memory depends on them.
+    // Addresses are dropped only if the command is refused, because those that the instance itself holds also count as
+    // taken. They are never dropped with saved memory, which depends on them.
     if !stateful && ClusterState::clone(view).apply(&with(spec)).is_err() {
         let taken = address::taken(view, &instance.project, &spec.devices);
         warnings.extend(address::leave_out(&mut spec.devices, &taken, &instance.spec.devices));
-        warnings.extend(crate::backup::reported(set_aside::refused_settings(view, &instance.project, spec, with)));
+        warnings.extend(crate::backup::omission_warnings(set_aside::refused_settings(
+            view,
+            &instance.project,
+            spec,
+            with,
+        )));
     }
-    warnings.extend(detached(view, instance, spec));
+    warnings.extend(detached_volume_warnings(view, instance, spec));
     warnings
 }
 
 /// Returns the current spec, with only those keys of the snapshot that describe its content.
 fn content_only(instance: &Instance, wanted: &Snapshot) -> Spec {
     let mut spec = instance.spec.clone();
-    spec.describe_image(wanted.spec.about_image());
-    volatile::change_past(&mut spec.config);
+    spec.set_image_config(wanted.spec.image_config());
+    volatile::new_generation_uuid(&mut spec.config);
     spec
 }
 
@@ -176,11 +184,11 @@ fn spec(view: &StateView, instance: &Instance, wanted: &Snapshot) -> (Spec, Vec<
     let project = &instance.project;
     let present = &instance.spec;
     let mut spec = Spec { kind: present.kind, origin: present.origin.clone(), ..wanted.spec.clone() };
-    // A copied snapshot has the numbers and hardware addresses of its source.
+    // Keep the instance's own volatile keys: a copied snapshot has the UUIDs and MAC addresses of its source.
     let own = |key: &str| keys::VOLATILE.rest(key).is_some() && key != keys::VOLATILE_BASE_IMAGE.name();
     spec.config.retain(|key, _| !own(key));
     spec.config.extend(present.config.iter().filter(|(key, _)| own(key)).map(|(k, v)| (k.clone(), v.clone())));
-    volatile::change_past(&mut spec.config);
+    volatile::new_generation_uuid(&mut spec.config);
     let profiles = lost_profiles(view, project, &spec);
     spec.profiles.retain(|profile| !profiles.contains(profile));
     if view.root_pool(project, &spec) != view.root_pool(project, present) {
@@ -188,16 +196,16 @@ fn spec(view: &StateView, instance: &Instance, wanted: &Snapshot) -> (Spec, Vec<
     }
     let devices = lost_devices(view, project, &spec);
     set_aside::devices(view, project, &mut spec, devices.keys());
-    // Nothing records what a deleted profile had. The instance has replaced it with something.
+    // The settings of a deleted profile are unknown, so preserve the instance's current security settings instead.
     if !profiles.is_empty() {
         protection::keep_filters(view, project, &mut spec, &view.expanded_devices(project, present));
         protection::keep_security(view, project, &mut spec, &view.expanded_config(project, present));
     }
     keep_protection(view, instance, &mut spec);
-    (spec, reported(&profiles, &devices))
+    (spec, describe_omissions(&profiles, &devices))
 }
 
-/// Keeps the current settings for backups and standby copies: nobody would notice that a restore or a refresh has ended
+/// Keeps the current settings for backups and standby copies, so that a restore or a refresh cannot silently disable
 /// them.
 pub(super) fn keep_protection(view: &StateView, instance: &Instance, spec: &mut Spec) {
     let protects = |key: &str| key.starts_with("backups.") || key.starts_with("replication.");
@@ -212,7 +220,7 @@ pub(super) fn keep_protection(view: &StateView, instance: &Instance, spec: &mut 
 }
 
 /// Returns a warning for each storage volume that the instance has now, and does not have with `spec`.
-fn detached(view: &StateView, instance: &Instance, spec: &Spec) -> Vec<String> {
+fn detached_volume_warnings(view: &StateView, instance: &Instance, spec: &Spec) -> Vec<String> {
     let volumes = |spec: &Spec| -> BTreeSet<String> {
         let devices = view.expanded_devices(&instance.project, spec);
         let named = devices.values().filter_map(|properties| {

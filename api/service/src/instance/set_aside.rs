@@ -1,4 +1,4 @@
-//! Sets aside the saved settings that no longer fit, so that an instance comes back with its data.
+//! Sets aside saved settings that are no longer valid, so that an instance can still be restored with its data.
 //!
 //! An interface stays in the configuration as a device of type `none`. That masks the interface of a profile, which may
 //! have no filters, and keeps its settings for a later start.
@@ -16,10 +16,10 @@ use crate::spec;
 /// type is enough to connect it by hand.
 pub(super) const MARKER: &str = "user.set_aside";
 
-/// Most settings that are tried one by one. A backup file may have any number.
+/// Maximum number of settings that are tested one by one. A backup file may have any number.
 const MAX_SETTINGS: usize = 256;
 
-/// Removes a device. If a profile has one of this name, a device of type `none` masks that.
+/// Removes a device. If a profile has a device of the same name, masks it with a device of type `none`.
 pub(crate) fn detach(view: &StateView, project: &ProjectName, spec: &mut Spec, name: &str) {
     spec.devices.remove(name);
     if view.expanded_devices(project, spec).contains_key(name) {

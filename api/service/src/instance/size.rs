@@ -8,7 +8,7 @@ use crate::error::Error;
 /// Adds the limits that an instance type stands for, except for those that `config` has.
 ///
 /// # Errors
-/// It is not such a size; names of clouds' types are unknown.
+/// `instance_type` is not of this form. The type names of public clouds are not supported.
 pub(crate) fn add(config: &mut Map, instance_type: &str) -> Result<(), Error> {
     if instance_type.is_empty() {
         return Ok(());

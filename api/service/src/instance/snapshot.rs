@@ -62,14 +62,14 @@ pub async fn create(call: Call, name: String, body: SnapshotPost) -> Outcome {
         })
     };
     let root = Volume::root(&call.view, &instance);
-    let given = (body.name.as_str(), body.expires_at.as_deref());
-    let NewSnapshot { id, name, .. } = new_snapshot::propose(&call, root, given, command).await?;
+    let NewSnapshot { id, name, .. } =
+        new_snapshot::propose(&call, root, &body.name, body.expires_at.as_deref(), command).await?;
     let new = operation_of(&call, "Snapshotting instance", &instance, &name);
     let url = url(&instance, &name);
-    let left_out = backup::reported(saved_disks::left_out(&call.view, &instance, body.with_volumes));
+    let left_out = backup::omission_warnings(saved_disks::left_out(&call.view, &instance, body.with_volumes));
     let started = call.start(new, |call, _| async move {
         wait::snapshot::taken(&call.tasks, instance.id.into(), id).await?;
-        call.happened("instance-snapshot-created", url, Some(&instance.project));
+        call.publish_event("instance-snapshot-created", url, Some(&instance.project));
         Ok(Map::new())
     });
     outcome::warned(started, left_out)
@@ -92,7 +92,7 @@ async fn update(call: Call, name: &str, snapshot: &str, expires_at: Option<Strin
         let expires_at = clock::parse(&text).map_err(|e| Error::invalid("expires_at", e))?;
         let update = SnapshotCommand::Update { instance: instance.id, id: found.id, expires_at };
         call.propose(Command::Snapshot(update)).await?;
-        call.happened("instance-snapshot-updated", url(&instance, &found.name), Some(&instance.project));
+        call.publish_event("instance-snapshot-updated", url(&instance, &found.name), Some(&instance.project));
     }
     let new = operation_of(&call, "Updating snapshot", &instance, &found.name);
     call.finished(new)
@@ -108,7 +108,7 @@ pub async fn rename(call: Call, name: String, snapshot: String, body: Rename) ->
     let to = SnapshotName::new(body.name).map_err(|e| Error::invalid("name", e))?;
     let rename = SnapshotCommand::Rename { instance: instance.id, id: found.id, name: to.clone() };
     call.propose(Command::Snapshot(rename)).await?;
-    call.happened("instance-snapshot-renamed", url(&instance, &to), Some(&instance.project));
+    call.publish_event("instance-snapshot-renamed", url(&instance, &to), Some(&instance.project));
     let new = operation_of(&call, "Renaming snapshot", &instance, &to);
     call.finished(new)
 }
@@ -123,7 +123,7 @@ pub async fn delete(call: Call, name: String, snapshot: String) -> Outcome {
     let url = url(&instance, &found.name);
     call.start(new, |call, _| async move {
         wait::snapshot::gone(&call.tasks, instance.id.into(), found.id).await?;
-        call.happened("instance-snapshot-deleted", url, Some(&instance.project));
+        call.publish_event("instance-snapshot-deleted", url, Some(&instance.project));
         Ok(Map::new())
     })
 }

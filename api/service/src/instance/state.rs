@@ -35,7 +35,7 @@ fn requested(state: &ClusterState, instance: &Instance, body: &StatePut) -> Resu
     let runs = instance.runs();
     let frozen = instance.phase() == Some(Phase::Frozen);
     let starts = instance.current_report().is_some_and(Report::starts_by_itself);
-    // Until it is stopped, such an instance cannot be renamed.
+    // An instance that failed to start must accept a stop, because it cannot be renamed until then.
     let has_failed = instance.phase() == Some(Phase::Failed) && instance.run.intent != Intent::Stopped;
     let refuse = |why: &str| Err(Error::Refused(why.into()));
     let stop = stop_mode(body)?;
@@ -46,7 +46,7 @@ fn requested(state: &ClusterState, instance: &Instance, body: &StatePut) -> Resu
     match action {
         Action::Start if runs => refuse("The instance is already running"),
         Action::Start => Ok(requested(Intent::Running, Phase::Running, "Starting instance", "instance-started")),
-        // An instance that is still starting may be stopped too, and one that starts by itself.
+        // An instance that is still starting, or that will restart automatically, may be stopped too.
         Action::Stop if !runs && instance.settled() && !starts && !has_failed => {
             refuse("The instance is already stopped")
         }
@@ -67,7 +67,7 @@ fn requested(state: &ClusterState, instance: &Instance, body: &StatePut) -> Resu
     }
 }
 
-/// A timeout of 0, or none, kills the guest, as on stock servers; a negative one waits forever.
+/// A timeout of 0, or none, kills the guest, as in LXD and Incus; a negative one waits forever.
 fn stop_mode(body: &StatePut) -> Result<StopMode, Error> {
     let timeout_secs = match body.timeout {
         ..0 => None,
@@ -78,21 +78,21 @@ fn stop_mode(body: &StatePut) -> Result<StopMode, Error> {
 
 pub async fn put(call: Call, name: String, body: StatePut) -> Outcome {
     let instance = call.instance(&name)?;
-    // There is nothing left whose memory could be saved.
-    if body.action == Some(Action::Stop) && !body.stateful && call.view.is_off(&instance) {
+    // A stateful stop is excluded, because a host that is off has no memory to save.
+    if body.action == Some(Action::Stop) && !body.stateful && call.view.is_owner_fenced(&instance) {
         return stay_stopped(&call, &instance).await;
     }
     let requested = match (requested(&call.view, &instance, &body), wait::lost_owner(&call.view, instance.id)) {
-        // What its member last said about it does not count any more.
+        // The owner is offline, so a refusal based on its last report would be misleading.
         (Err(Error::Refused(_)), Some(lost)) => return Err(lost),
         (requested, _) => requested?,
     };
     let boots = matches!(body.action, Some(Action::Start | Action::Restart));
     let warnings = if boots { reconnect::interfaces(&call, &instance).await } else { Vec::new() };
-    let request = ask(&call, &instance, requested).await?;
+    let request = propose_change(&call, &instance, requested).await?;
     let started = call.start(call.instance_operation(requested.description, &instance), |call, _| async move {
         wait::settled(&call.tasks, instance.id, request, requested.phase).await?;
-        call.happened_to(requested.event, &instance);
+        call.publish_instance_event(requested.event, &instance);
         Ok(Map::new())
     });
     outcome::warned(started, warnings)
@@ -102,15 +102,17 @@ pub async fn put(call: Call, name: String, body: StatePut) -> Outcome {
 /// before deleting it.
 async fn stay_stopped(call: &Call, instance: &Instance) -> Outcome {
     call.force_run(instance.id, Intent::Stopped).await?;
-    call.happened_to("instance-stopped", instance);
+    call.publish_instance_event("instance-stopped", instance);
     let new = call.instance_operation("Stopping instance", instance);
     call.finished(new)
 }
 
 /// Stores the requested change in the replicated state and returns the number of the request.
-async fn ask(call: &Call, instance: &Instance, requested: StateChange) -> Result<u64, Error> {
+async fn propose_change(call: &Call, instance: &Instance, requested: StateChange) -> Result<u64, Error> {
     refuse(wait::lost_owner(&call.view, instance.id))?;
-    let (id, StateChange { intent, restart, stop, .. }, at) = (instance.id, requested, clock::now());
+    let id = instance.id;
+    let StateChange { intent, restart, stop, .. } = requested;
+    let at = clock::now();
     let set = match requested.memory {
         Memory::Usual => InstanceCommand::SetRun { id, intent, restart, stop, at },
         memory @ (Memory::Save | Memory::Forget) => InstanceCommand::SetRunAndMemory { id, intent, memory, at },
@@ -149,12 +151,12 @@ pub async fn bulk(call: Call, body: BulkState) -> Outcome {
 /// Changes one instance of a bulk request; returns the error text if that fails.
 async fn change(call: &Call, instance: Instance, requested: StateChange) -> Option<String> {
     let done = async {
-        let request = ask(call, &instance, requested).await?;
+        let request = propose_change(call, &instance, requested).await?;
         wait::settled(&call.tasks, instance.id, request, requested.phase).await
     };
     match done.await {
         Ok(()) => {
-            call.happened_to(requested.event, &instance);
+            call.publish_instance_event(requested.event, &instance);
             None
         }
         Err(error) => Some(format!("{}: {error}", instance.name)),

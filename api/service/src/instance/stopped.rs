@@ -1,5 +1,5 @@
-//! Requests that need a stopped instance. Whether it runs is checked last: nobody should stop a guest for a request
-//! that then fails for another reason.
+//! Checks for requests that need a stopped instance. Whether it runs is checked last, so that the user does not stop a
+//! guest for a request that then fails for another reason.
 
 use basalt_model::instance::{Instance, Intent, Phase};
 use basalt_model::{ClusterState, Command, InstanceId};
@@ -7,7 +7,7 @@ use basalt_model::{ClusterState, Command, InstanceId};
 use crate::call::Call;
 use crate::error::Error;
 
-/// Checks that no running guest is in the way of `command`.
+/// Checks that the instance is stopped, as `command` requires.
 ///
 /// # Errors
 /// The guest runs. The error is `why`, or what the cluster would refuse the command for if the guest were stopped.
@@ -21,13 +21,14 @@ pub(crate) fn check(call: &Call, instance: &Instance, command: &Command, why: &s
     Err(Error::Refused(why.into()))
 }
 
-/// Makes a copy of the state what it would be if the guest were stopped.
+/// Marks an instance as stopped in a copy of the state.
 pub(crate) fn stop(state: &mut ClusterState, id: InstanceId) {
     if let Some(mut stopped) = state.instances.get_mut(&id) {
         let request = stopped.run.request;
         stopped.run.intent = Intent::Stopped;
         if let Some(report) = &mut stopped.report {
-            (report.phase, report.request) = (Phase::Stopped, request);
+            report.phase = Phase::Stopped;
+            report.request = request;
         }
     }
 }

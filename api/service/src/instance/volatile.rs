@@ -28,21 +28,21 @@ use crate::{etag, render, spec};
 
 const TEMPLATES: &str = keys::VOLATILE_APPLY_TEMPLATE.name();
 
-/// Gives a new instance its own numbers.
-pub(crate) fn identify(config: &mut Map) {
+/// Generates the UUIDs and the cloud-init id of a new instance.
+pub(crate) fn generate_identity(config: &mut Map) {
     let id = uuid::Uuid::new_v4().to_string();
     for key in [&keys::VOLATILE_CLOUD_INIT_INSTANCE_ID, &keys::VOLATILE_UUID, &keys::VOLATILE_UUID_GENERATION] {
         config.insert(key.to_string(), id.clone());
     }
 }
 
-/// Records that the disk no longer continues the past that the guest remembers.
-pub(crate) fn change_past(config: &mut Map) {
+/// Generates a new generation UUID, which tells the guest that its disk was reverted or replaced.
+pub(crate) fn new_generation_uuid(config: &mut Map) {
     config.insert(keys::VOLATILE_UUID_GENERATION.to_string(), uuid::Uuid::new_v4().to_string());
 }
 
 /// Whether clients may send any value of `key`: users may change it, or it is only shown and not stored.
-fn is_free(key: &str) -> bool {
+fn accepts_any_value(key: &str) -> bool {
     keys::is_editable(key) || key == keys::VOLATILE_LAST_STATE_POWER.name()
 }
 
@@ -72,7 +72,7 @@ pub(crate) fn leave_out(
     let of_source =
         |key: &str| is_foreign || source.is_some_and(|source| source.spec.config.get(key) == given.get(key));
     let is_older = read == Some(false);
-    let may_set = |key: &str| is_free(key) && !of_source(key) && !(is_older && key == TEMPLATES);
+    let may_set = |key: &str| accepts_any_value(key) && !of_source(key) && !(is_older && key == TEMPLATES);
     let is_own = source.is_none() && !is_foreign && read == Some(true);
     if is_own {
         spec::keep_volatile(present, given, may_set)?;
@@ -114,9 +114,12 @@ pub(crate) fn without_present(present: &Spec, mut changed: Spec) -> Spec {
 
 /// Returns the command that removes a request for templates which `changed` no longer has: the cluster keeps volatile
 /// keys that an update leaves out.
-pub(crate) fn taken_back(present: &Instance, changed: &Spec) -> Option<Command> {
+pub(crate) fn withdraw_template_request(present: &Instance, changed: &Spec) -> Option<Command> {
     let had = present.spec.config.contains_key(TEMPLATES) && !changed.config.contains_key(TEMPLATES);
-    let (_, epoch) = present.placement.owner().filter(|_| had)?;
+    if !had {
+        return None;
+    }
+    let (_, epoch) = present.placement.owner()?;
     let set = [(TEMPLATES.to_owned(), None)].into();
     Some(Command::Instance(InstanceCommand::SetVolatile { id: present.id, epoch, set }))
 }
@@ -126,11 +129,12 @@ pub(crate) fn taken_back(present: &Instance, changed: &Spec) -> Option<Command> 
 /// # Errors
 /// Names a key that the client wants to change.
 pub(crate) fn check_patch(present: &Map, given: &Map) -> Result<(), Error> {
-    // Nobody writes the key that is only shown: the whole configuration was read, and may be older than the instance.
+    // `volatile.last_state.power` is only displayed, so its presence means that the client sent back a whole
+    // configuration, which may be outdated.
     if given.contains_key(keys::VOLATILE_LAST_STATE_POWER.name()) {
         Ok(())
     } else {
-        Ok(spec::keep_volatile(present, given, is_free)?)
+        Ok(spec::keep_volatile(present, given, accepts_any_value)?)
     }
 }
 
@@ -140,9 +144,9 @@ fn has_read(call: &Call, instance: &Instance) -> Option<bool> {
     Some(given == tag(instance))
 }
 
-/// Returns the other instance that a configuration was read from: after `copy --refresh`, the stock clients send that
-/// of the source. Both can have the same number: earlier releases gave a copy that of its source when a copied snapshot
-/// was restored.
+/// Returns the other instance that a configuration was read from: after `copy --refresh`, the LXD and Incus clients
+/// send that of the source. Both instances can have the same UUID, because earlier releases gave a copy the UUID of its
+/// source when a copied snapshot was restored.
 fn source<'a>(state: &'a ClusterState, instance: &Instance, given: &Map) -> Option<&'a Instance> {
     const UUID: &str = keys::VOLATILE_UUID.name();
     let uuid = given.get(UUID)?;

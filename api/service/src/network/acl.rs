@@ -25,7 +25,7 @@ fn show(call: &Call, acl: &Acl) -> wire::Acl {
         config: acl.config.clone(),
         ingress: acl.ingress.iter().map(show_rule).collect(),
         egress: acl.egress.iter().map(show_rule).collect(),
-        used_by: call.seen(call.view.acl_users(&acl.id())),
+        used_by: call.visible_urls(call.view.acl_users(&acl.id())),
         project: acl.project.to_string(),
     }
 }
@@ -116,7 +116,7 @@ pub async fn create(call: Call, body: wire::Acl) -> Outcome {
     };
     let id = acl.id();
     call.propose(Command::Acl(AclCommand::Put { acl: Box::new(acl), expect: Expect::Absent })).await?;
-    call.happened_in("network-acl-created", path(&id), &id.project);
+    call.publish_project_event("network-acl-created", path(&id), &id.project);
     outcome::created(&url(&id))
 }
 
@@ -150,15 +150,15 @@ async fn update(call: &Call, present: &Acl, acl: Acl) -> Outcome {
     call.check_tag(|| tag(present))?;
     spec::plain_text("config", &acl.config)?;
     // Only the default project has bridges. Guests that the cluster does not know may use any of its lists.
-    call.check_members_follow(|_| present.project.is_default()).await?;
-    let expect = Expect::Present(call.bound_to(present.generation));
+    call.check_members_can_apply(|_| present.project.is_default()).await?;
+    let expect = Expect::Present(call.expected_generation(present.generation));
     let updated = call.propose(Command::Acl(AclCommand::Put { acl: Box::new(acl), expect })).await?;
-    call.happened_in("network-acl-updated", path(&present.id()), &present.project);
+    call.publish_project_event("network-acl-updated", path(&present.id()), &present.project);
     let networks = networks_with(&call.view, &BTreeSet::from([present.id()]));
-    call.networks_changed(networks, updated.version).await?.notify(outcome::done())
+    call.networks_changed(networks, updated.version).await?.add_warning(outcome::done())
 }
 
-/// Returns the networks that have one of the lists, or have an interface with one.
+/// Returns the networks that use one of the ACLs, directly or on an instance's interface.
 pub(crate) fn networks_with(state: &ClusterState, acls: &BTreeSet<AclKey>) -> BTreeSet<NetworkKey> {
     if acls.is_empty() {
         return BTreeSet::new();
@@ -169,8 +169,8 @@ pub(crate) fn networks_with(state: &ClusterState, acls: &BTreeSet<AclKey>) -> BT
         let devices = state.parsed_devices(&instance.project, &instance.spec).into_iter();
         devices.filter_map(|(_, device)| {
             let nic = device.nic().filter(|nic| !nic.logical.acls.is_empty())?;
-            let network = state.meant(&instance.project, nic.network()?);
-            let named = nic.logical.acls.iter().any(|name| acls.contains(&network.beside(name.clone())));
+            let network = state.resolve_network_name(&instance.project, nic.network()?);
+            let named = nic.logical.acls.iter().any(|name| acls.contains(&network.in_same_project(name.clone())));
             named.then_some(network)
         })
     });
@@ -180,15 +180,15 @@ pub(crate) fn networks_with(state: &ClusterState, acls: &BTreeSet<AclKey>) -> BT
 pub async fn rename(call: Call, name: String, body: Rename) -> Outcome {
     let acl = find(&call, &name)?;
     let to = AclName::new(body.name).map_err(|e| Error::invalid("name", e))?;
-    let fresh = acl.id().beside(to.clone());
+    let fresh = acl.id().in_same_project(to.clone());
     call.propose(Command::Acl(AclCommand::Rename { name: acl.id(), to })).await?;
-    call.happened_in("network-acl-renamed", path(&fresh), &fresh.project);
+    call.publish_project_event("network-acl-renamed", path(&fresh), &fresh.project);
     outcome::created(&url(&fresh))
 }
 
 pub async fn delete(call: Call, name: String) -> Outcome {
     let id = find(&call, &name)?.id();
     call.propose(Command::Acl(AclCommand::Remove(id.clone()))).await?;
-    call.happened_in("network-acl-deleted", path(&id), &id.project);
+    call.publish_project_event("network-acl-deleted", path(&id), &id.project);
     outcome::done()
 }

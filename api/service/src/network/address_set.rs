@@ -23,7 +23,7 @@ fn show(call: &Call, set: &AddressSet) -> wire::AddressSet {
         description: set.description.clone(),
         config: set.config.clone(),
         addresses: set.addresses.clone(),
-        used_by: call.seen(call.view.address_set_users(&set.id())),
+        used_by: call.visible_urls(call.view.address_set_users(&set.id())),
         project: set.project.to_string(),
     }
 }
@@ -35,7 +35,8 @@ fn find(call: &Call, name: &str) -> Result<AddressSet, Error> {
     call.view.address_sets.get(&id).filter(|set| is_visible(call, set)).cloned().ok_or_else(missing)
 }
 
-/// Only the rules of its own project can use a set.
+/// Whether the caller may see a set. Tenants do not see shared sets, which only the rules of the owning project can
+/// use.
 fn is_visible(call: &Call, set: &AddressSet) -> bool {
     !super::shared::is_foreign(call, &set.project)
 }
@@ -76,7 +77,7 @@ pub async fn create(call: Call, body: wire::AddressSet) -> Outcome {
     let set = AddressSet { description, project, config, addresses, ..AddressSet::new(name) };
     let id = set.id();
     propose(&call, set, Expect::Absent).await?;
-    call.happened_in("network-address-set-created", path(&id), &id.project);
+    call.publish_project_event("network-address-set-created", path(&id), &id.project);
     outcome::created(&url(&id))
 }
 
@@ -102,12 +103,12 @@ pub async fn patch(call: Call, name: String, body: wire::Put) -> Outcome {
 
 async fn update(call: &Call, present: &AddressSet, set: AddressSet) -> Outcome {
     call.check_tag(|| tag(present))?;
-    call.check_members_follow(|_| present.project.is_default()).await?;
-    let expect = Expect::Present(call.bound_to(present.generation));
+    call.check_members_can_apply(|_| present.project.is_default()).await?;
+    let expect = Expect::Present(call.expected_generation(present.generation));
     let updated = propose(call, set, expect).await?;
-    call.happened_in("network-address-set-updated", path(&present.id()), &present.project);
+    call.publish_project_event("network-address-set-updated", path(&present.id()), &present.project);
     let acls: BTreeSet<AclKey> = call.view.acls_naming(&present.id()).map(Acl::id).collect();
-    call.networks_changed(networks_with(&call.view, &acls), updated).await?.notify(outcome::done())
+    call.networks_changed(networks_with(&call.view, &acls), updated).await?.add_warning(outcome::done())
 }
 
 async fn propose(call: &Call, set: AddressSet, expect: Expect) -> Result<Version, Error> {
@@ -118,15 +119,15 @@ async fn propose(call: &Call, set: AddressSet, expect: Expect) -> Result<Version
 pub async fn rename(call: Call, name: String, body: Rename) -> Outcome {
     let set = find(&call, &name)?;
     let to = SetName::new(body.name).map_err(|e| Error::invalid("name", e))?;
-    let fresh = set.id().beside(to.clone());
+    let fresh = set.id().in_same_project(to.clone());
     call.propose(Command::AddressSet(AddressSetCommand::Rename { name: set.id(), to })).await?;
-    call.happened_in("network-address-set-renamed", path(&fresh), &fresh.project);
+    call.publish_project_event("network-address-set-renamed", path(&fresh), &fresh.project);
     outcome::created(&url(&fresh))
 }
 
 pub async fn delete(call: Call, name: String) -> Outcome {
     let id = find(&call, &name)?.id();
     call.propose(Command::AddressSet(AddressSetCommand::Remove(id.clone()))).await?;
-    call.happened_in("network-address-set-deleted", path(&id), &id.project);
+    call.publish_project_event("network-address-set-deleted", path(&id), &id.project);
     outcome::done()
 }

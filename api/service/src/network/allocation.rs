@@ -42,8 +42,12 @@ fn owners(call: &Call, projects: &[basalt_model::ProjectName]) -> BTreeMap<Strin
 
 /// Returns the network's own addresses.
 fn of_network(network: &Network) -> Vec<Allocation> {
-    let own = [network.subnet4().map(IpNet::V4), network.subnet6().map(IpNet::V6)];
-    let own = own.into_iter().filter(|_| network.kind != NetworkKind::Physical).flatten().map(|net| (net, None));
+    let own = if network.kind == NetworkKind::Physical {
+        [None, None]
+    } else {
+        [network.subnet4().map(IpNet::V4), network.subnet6().map(IpNet::V6)]
+    };
+    let own = own.into_iter().flatten().map(|net| (net, None));
     // The router's address on the uplink belongs to the logical network, but is in the uplink's subnet.
     let router = [network.router.ipv4.map(IpAddr::V4), network.router.ipv6.map(IpAddr::V6)];
     let router = router.into_iter().flatten().map(|ip| (IpNet::from(ip), network.uplink()));

@@ -121,8 +121,8 @@ pub async fn create(call: Call, name: String, body: wire::Balancer) -> Outcome {
     let put = NetworkCommand::PutBalancer { network: network.clone(), balancer: Box::new(balancer), expect };
     let added = call.propose(Command::Network(put)).await?;
     let late = call.network_created(network, added.version, Command::Network(removal)).await?;
-    call.happened_in("network-load-balancer-created", source, &project);
-    late.notify(outcome::created(&location))
+    call.publish_project_event("network-load-balancer-created", source, &project);
+    late.add_warning(outcome::created(&location))
 }
 
 pub async fn put(call: Call, name: String, listen: String, body: wire::BalancerPut) -> Outcome {
@@ -156,12 +156,12 @@ async fn update(call: &Call, network: NetworkKey, present: &Balancer, balancer: 
     let source = path(&network, present.listen);
     let project = network.project.clone();
     listen::check_proxies(call, &network, &of_balancer(&balancer), &of_balancer(present))?;
-    let expect = Expect::Present(call.bound_to(present.generation));
+    let expect = Expect::Present(call.expected_generation(present.generation));
     let put = NetworkCommand::PutBalancer { network: network.clone(), balancer: Box::new(balancer), expect };
     let updated = call.propose(Command::Network(put)).await?;
-    call.happened_in("network-load-balancer-updated", source, &project);
+    call.publish_project_event("network-load-balancer-updated", source, &project);
     let late = call.networks_changed([network], updated.version).await?;
-    late.notify(outcome::done())
+    late.add_warning(outcome::done())
 }
 
 pub async fn delete(call: Call, name: String, listen: String) -> Outcome {
@@ -170,6 +170,6 @@ pub async fn delete(call: Call, name: String, listen: String) -> Outcome {
     let project = network.project.clone();
     let removal = NetworkCommand::RemoveBalancer { network: network.clone(), listen };
     let deleted = call.propose(Command::Network(removal)).await?;
-    call.happened_in("network-load-balancer-deleted", source, &project);
-    call.networks_changed([network], deleted.version).await?.notify(outcome::done())
+    call.publish_project_event("network-load-balancer-deleted", source, &project);
+    call.networks_changed([network], deleted.version).await?.add_warning(outcome::done())
 }

@@ -8,7 +8,7 @@ use basalt_port::PortError;
 use crate::call::Call;
 use crate::error::Error;
 
-/// Has this member's dnsmasq read the lines of a network that is about to be saved.
+/// Validates `raw.dnsmasq` of a network that is about to be saved, using this member's dnsmasq.
 ///
 /// # Errors
 /// The caller is not an administrator, or dnsmasq rejects a line.

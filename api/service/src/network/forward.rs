@@ -90,7 +90,7 @@ pub async fn create(call: Call, name: String, body: wire::Forward) -> Outcome {
     };
     listen::check_cluster_ports(&call, &network, forward.listen, &of_forward(&forward)).await?;
     listen::check_proxies(&call, &network, &of_forward(&forward), &BTreeSet::new())?;
-    call.check_network_follows(&network).await?;
+    call.check_network_can_apply(&network).await?;
     let location = url(&network, forward.listen);
     let source = path(&network, forward.listen);
     let project = network.project.clone();
@@ -100,9 +100,9 @@ pub async fn create(call: Call, name: String, body: wire::Forward) -> Outcome {
     let put = NetworkCommand::PutForward { network: network.clone(), forward: made, expect };
     let added = call.propose(Command::Network(put)).await?;
     let late = call.network_created(network.clone(), added.version, removal).await?;
-    call.happened_in("network-forward-created", source, &project);
+    call.publish_project_event("network-forward-created", source, &project);
     let warnings = reach::warnings(&call, &network, &forward, None).await;
-    outcome::warned(late.notify(outcome::created(&location)), warnings)
+    outcome::warned(late.add_warning(outcome::created(&location)), warnings)
 }
 
 pub async fn put(call: Call, name: String, listen: String, body: wire::ForwardPut) -> Outcome {
@@ -131,25 +131,25 @@ async fn update(call: &Call, network: NetworkKey, present: &Forward, forward: Fo
     call.check_tag(|| tag(present))?;
     listen::check_cluster_ports(call, &network, forward.listen, &of_forward(&forward)).await?;
     listen::check_proxies(call, &network, &of_forward(&forward), &of_forward(present))?;
-    call.check_network_follows(&network).await?;
+    call.check_network_can_apply(&network).await?;
     let source = path(&network, present.listen);
     let project = network.project.clone();
-    let expect = Expect::Present(call.bound_to(present.generation));
+    let expect = Expect::Present(call.expected_generation(present.generation));
     let put = NetworkCommand::PutForward { network: network.clone(), forward: Box::new(forward.clone()), expect };
     let updated = call.propose(Command::Network(put)).await?;
-    call.happened_in("network-forward-updated", source, &project);
+    call.publish_project_event("network-forward-updated", source, &project);
     let late = call.networks_changed([network.clone()], updated.version).await?;
     let warnings = reach::warnings(call, &network, &forward, Some(present)).await;
-    outcome::warned(late.notify(outcome::done()), warnings)
+    outcome::warned(late.add_warning(outcome::done()), warnings)
 }
 
 pub async fn delete(call: Call, name: String, listen: String) -> Outcome {
     let (network, Forward { listen, .. }) = find(&call, &name, &listen)?;
-    call.check_network_follows(&network).await?;
+    call.check_network_can_apply(&network).await?;
     let source = path(&network, listen);
     let project = network.project.clone();
     let removal = NetworkCommand::RemoveForward { network: network.clone(), listen };
     let deleted = call.propose(Command::Network(removal)).await?;
-    call.happened_in("network-forward-deleted", source, &project);
-    call.networks_changed([network], deleted.version).await?.notify(outcome::done())
+    call.publish_project_event("network-forward-deleted", source, &project);
+    call.networks_changed([network], deleted.version).await?.add_warning(outcome::done())
 }

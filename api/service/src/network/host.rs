@@ -16,8 +16,8 @@ pub fn host_interfaces() -> Vec<String> {
     names
 }
 
-/// Whether Basalt has named an interface. That of a guest or an uplink has `bs`, a letter, and a digest of ten digits; a
-/// tunnel between members has `bsx` and a number.
+/// Whether an interface was created by Basalt. The name of a guest's or an uplink's interface is `bs`, a letter, and
+/// ten hexadecimal digits. That of a tunnel between members is `bsx` and a number.
 pub(super) fn is_ours(name: &str) -> bool {
     let digest = name.strip_prefix("bs").and_then(|rest| rest.get(1..));
     let is_tunnel = name.strip_prefix("bsx").is_some_and(|number| number.parse::<u64>().is_ok());

@@ -41,10 +41,10 @@ pub(crate) async fn all(call: &Call, network: &Network) -> Vec<Lease> {
     leases
 }
 
-/// Returns the leases of DHCP that the caller may see: those of all members, or for another member those of this one.
+/// Returns the DHCP leases that the caller may see: those of all members, or only this member's if another member asks.
 pub(super) async fn dynamic_of_all(call: &Call, network: &Network) -> Vec<Lease> {
     let mut leases = dynamic(call, &network.name).await;
-    if !call.who.full() {
+    if !call.who.has_full_access() {
         // A lease reveals that a guest exists, so the caller does not see those of other projects.
         let own = addresses_of_guests(call);
         leases.retain(|lease| own.contains(&lease.hwaddr));
@@ -91,8 +91,8 @@ fn addresses_of_guests(call: &Call) -> BTreeSet<String> {
     visible.flat_map(of).collect()
 }
 
-/// Returns the addresses that the state tells: those that users set on interfaces, and those that running guests derive
-/// from their hardware addresses.
+/// Returns the addresses that are known from the replicated state: fixed addresses of interfaces, and those that
+/// running guests derive from their MAC addresses.
 fn known(call: &Call, network: &Network) -> Vec<Lease> {
     let config = &network.config;
     let is_derived = keys::bridge::IPV6_DHCP.of(config) && !keys::bridge::IPV6_DHCP_STATEFUL.of(config);
@@ -102,7 +102,7 @@ fn known(call: &Call, network: &Network) -> Vec<Lease> {
             let is_on = |nic: &&Nic| call.view.network_on(&instance.project, nic).is_some_and(|on| on.is(network));
             let Some(nic) = device.nic().filter(is_on) else { continue };
             let mac = instance.spec.mac(&name, nic.mac);
-            let prefix = network.subnet6().filter(|_| is_derived && instance.runs() && !nic.filter.no_ipv6);
+            let prefix = if is_derived && instance.runs() && !nic.filter.no_ipv6 { network.subnet6() } else { None };
             let derived = prefix.zip(mac).and_then(|(prefix, mac)| eui64(prefix, mac));
             let all = nic.addresses().map(|ip| (ip, "static")).chain(derived.map(|ip| (IpAddr::V6(ip), "dynamic")));
             leases.extend(all.map(|(address, kind)| Lease {

@@ -20,17 +20,11 @@ use crate::spec::taken_port::{self, Range};
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Parses an IP address in any notation.
-///
-/// # Errors
-/// The text is not an IP address.
 pub(crate) fn address(field: &str, text: &str) -> Result<IpAddr, Error> {
     text.parse().map_err(|_| Error::invalid(field, format!("{text:?} is not an IP address")))
 }
 
-/// Checks that a network takes no port of the cluster if it listens at these `ports` of `listen`.
-///
-/// # Errors
-/// Names the port and its user.
+/// Checks that listening on `ports` of the address `listen` would not take a port that the cluster uses.
 pub(crate) async fn check_cluster_ports(
     call: &Call,
     network: &NetworkKey,
@@ -59,10 +53,7 @@ async fn has_address(host: String, address: IpAddr) -> bool {
     }
 }
 
-/// Checks that no proxy listens where the network does `now`, but did not `before`.
-///
-/// # Errors
-/// Names the proxy.
+/// Checks that no proxy device listens on the ports that are in `now` but not in `before`.
 pub(crate) fn check_proxies(
     call: &Call,
     network: &NetworkKey,

@@ -22,12 +22,13 @@ fn show(call: &Call, network: &Network, peer: &Peer) -> wire::Peer {
         target_project: peer.target.project.to_string(),
         target_network: peer.target.name.to_string(),
         status: if joined { "Created" } else { "Pending" }.into(),
-        used_by: call.seen(call.view.acls_about(&network.id(), Some(&peer.name))),
+        used_by: call.visible_urls(call.view.acls_naming_peer(&network.id(), Some(&peer.name))),
         kind: "local".into(),
     }
 }
 
-/// Returns a network with the peerings that the caller may see. Those of a shared one name networks of others.
+/// Returns a network with only the peerings that the caller may see. Peerings of a shared network may name the networks
+/// of other tenants.
 fn with_visible_peers(call: &Call, name: &str) -> Result<Network, Error> {
     let mut network = call.network(name)?;
     if super::shared::is_foreign(call, &network.project) {
@@ -56,11 +57,11 @@ fn url(network: &NetworkKey, peer: &PeerName) -> String {
 fn target(call: &Call, network: &NetworkKey, body: &wire::Peer) -> Result<NetworkKey, Error> {
     let name = NetworkName::new(body.target_network.as_str()).map_err(|e| Error::invalid("target_network", e))?;
     if body.target_project.is_empty() {
-        return Ok(network.beside(name));
+        return Ok(network.in_same_project(name));
     }
     let found = ProjectName::new(body.target_project.as_str()).ok();
     match found.filter(|project| call.view.projects.contains_key(project) && call.who.sees(project)) {
-        Some(project) => Ok(call.view.meant(&project, &name)),
+        Some(project) => Ok(call.view.resolve_network_name(&project, &name)),
         None => Err(Error::invalid("target_project", format!("there is no project {:?}", body.target_project))),
     }
 }
@@ -99,8 +100,8 @@ pub async fn create(call: Call, name: String, body: wire::Peer) -> Outcome {
     let put = NetworkCommand::PutPeer { network: network.clone(), peer: Box::new(peer), expect: Expect::Absent };
     let added = call.propose(Command::Network(put)).await?;
     let late = call.network_created(network, added.version, removal).await?;
-    call.happened_in("network-peer-created", source, &project);
-    late.notify(outcome::created(&location))
+    call.publish_project_event("network-peer-created", source, &project);
+    late.add_warning(outcome::created(&location))
 }
 
 pub async fn put(call: Call, name: String, peer: String, body: Put) -> Outcome {
@@ -121,9 +122,9 @@ async fn update(call: &Call, network: NetworkKey, present: &Peer, peer: Peer) ->
     call.check_tag(|| tag(present))?;
     let source = path(&network, &present.name);
     let project = network.project.clone();
-    let expect = Expect::Present(call.bound_to(present.generation));
+    let expect = Expect::Present(call.expected_generation(present.generation));
     call.propose(Command::Network(NetworkCommand::PutPeer { network, peer: Box::new(peer), expect })).await?;
-    call.happened_in("network-peer-updated", source, &project);
+    call.publish_project_event("network-peer-updated", source, &project);
     outcome::done()
 }
 
@@ -134,6 +135,6 @@ pub async fn delete(call: Call, name: String, peer: String) -> Outcome {
     let project = network.project.clone();
     let removal = NetworkCommand::RemovePeer { network: network.clone(), name };
     let deleted = call.propose(Command::Network(removal)).await?;
-    call.happened_in("network-peer-deleted", source, &project);
-    call.networks_changed([network], deleted.version).await?.notify(outcome::done())
+    call.publish_project_event("network-peer-deleted", source, &project);
+    call.networks_changed([network], deleted.version).await?.add_warning(outcome::done())
 }

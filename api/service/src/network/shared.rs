@@ -70,8 +70,8 @@ pub(super) async fn forwards(call: &Call, network: &Network) -> Vec<Forward> {
     all.filter_map(own_part).collect()
 }
 
-/// Returns the load balancers of a network that the caller may see. Of a shared network, these lead only to its own
-/// instances.
+/// Returns the load balancers of a network that the caller may see. On a shared network, these are the ones whose
+/// backends are all the caller's own instances.
 pub(super) async fn balancers(call: &Call, network: &Network) -> Vec<Balancer> {
     let all = network.balancers.values().cloned();
     if !is_foreign(call, &network.project) {

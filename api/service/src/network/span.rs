@@ -12,8 +12,8 @@ use super::lease;
 use crate::call::Call;
 use crate::error::Error;
 
-/// Makes a bridge span the cluster if its configuration names no scope, unless it leads to other hosts by itself. A
-/// `present` bridge that does not span the cluster stays so.
+/// Makes a bridge span the cluster if its configuration names no scope, unless it has its own connection to other
+/// hosts. An existing bridge (`present`) that does not span the cluster is not converted.
 ///
 /// # Errors
 /// A bridge that spans the cluster would get a second path between members.
@@ -48,7 +48,10 @@ pub(super) async fn leased(call: &Call, network: &Network) -> Vec<Allocation> {
         for (device, parsed) in call.view.parsed_devices(&instance.project, &instance.spec) {
             let Some(nic) = parsed.nic() else { continue };
             let is_on = call.view.network_on(&instance.project, nic).is_some_and(|on| on.is(network));
-            let mac = instance.spec.mac(&device, nic.mac).filter(|_| is_on);
+            if !is_on {
+                continue;
+            }
+            let mac = instance.spec.mac(&device, nic.mac);
             if let Some(ip) = mac.and_then(|mac| by_mac.get(mac.to_string().as_str()).copied()) {
                 found.push(Allocation {
                     instance: instance.id,

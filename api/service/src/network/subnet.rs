@@ -21,11 +21,11 @@ const ADDRESS6: &str = logical::IPV6_ADDRESS.name();
 const UPLINK: &str = logical::NETWORK.name();
 
 /// Number of random subnets to try.
-const TRIES: usize = 1000;
+const SUBNET_TRIES: usize = 1000;
 
 /// Where subnets of bridges that span the cluster come from, in this order, with the prefix lengths of the block and of a
 /// subnet. Container platforms and clouds do not use the first block by default.
-const BLOCKS: [(Ipv4Addr, u8, u8); 4] = [
+const CLUSTER_SUBNET_BLOCKS: [(Ipv4Addr, u8, u8); 4] = [
     (Ipv4Addr::new(10, 208, 0, 0), 12, 18),
     (Ipv4Addr::new(10, 0, 0, 0), 8, 18),
     (Ipv4Addr::new(172, 16, 0, 0), 12, 18),
@@ -38,19 +38,19 @@ const ETHERNET_MTU: u32 = 1500;
 /// The lowest MTU with which IPv6 works.
 const LOWEST_MTU: u32 = 1280;
 
-/// Returns a warning if a network was `before` in another subnet, and fixed addresses were left behind there.
-pub(crate) fn left_behind(call: &Call, before: &Network) -> Option<String> {
+/// Returns a warning if the subnet has changed from `before`, and no longer contains some fixed addresses.
+pub(crate) fn stranded_addresses_warning(call: &Call, before: &Network) -> Option<String> {
     let view = call.latest();
     let id = before.id();
     view.networks.get(&id).filter(|now| !now.subnets().eq(before.subnets()))?;
-    let users = call.seen(view.stranded_on(&id));
+    let users = call.visible_urls(view.users_with_unusable_address(&id));
     let (first, more) = users.split_first()?;
     let more = if more.is_empty() { String::new() } else { format!(" and {} more", more.len()) };
     Some(format!("the subnet does not contain fixed addresses of {first}{more}: DHCP assigns them different ones"))
 }
 
-/// Returns a warning if running instances do not follow a change of their bridge.
-pub(crate) fn not_followed(call: &Call, before: &Network) -> Option<String> {
+/// Returns a warning if a change of a bridge takes effect in running instances only after a restart.
+pub(crate) fn restart_warning(call: &Call, before: &Network) -> Option<String> {
     const NAMED: usize = 10;
     let view = call.latest();
     let now = view.networks.get(&before.id()).filter(|now| now.kind == NetworkKind::Bridge)?;
@@ -76,7 +76,7 @@ pub(crate) fn not_followed(call: &Call, before: &Network) -> Option<String> {
 /// Resolves every `auto` in the configuration. A new network without explicit addresses gets one of each family, except
 /// a bridge on a host without IPv6, and one that should have no IPv4; a logical network also gets an uplink. An
 /// existing network that is set to `auto` again keeps its addresses.
-pub(crate) fn concrete(
+pub(crate) fn resolve_auto(
     view: &StateView,
     project: &ProjectName,
     kind: NetworkKind,
@@ -101,8 +101,8 @@ pub(crate) fn concrete(
     if wanted(&config, ADDRESS4, default4) {
         let address = match kept(ADDRESS4) {
             Some(address) => address,
-            None if spans => wide4(&used(view)).ok_or_else(|| exhausted(ADDRESS4))?.to_string(),
-            None => free4(&used(view)).ok_or_else(|| exhausted(ADDRESS4))?.to_string(),
+            None if spans => free_cluster_subnet(&used_subnets(view)).ok_or_else(|| exhausted(ADDRESS4))?.to_string(),
+            None => free_ipv4_subnet(&used_subnets(view)).ok_or_else(|| exhausted(ADDRESS4))?.to_string(),
         };
         config.insert(ADDRESS4.into(), address);
         if translated {
@@ -118,18 +118,18 @@ pub(crate) fn concrete(
     if wanted(&config, ADDRESS6, default6) {
         let address = match kept(ADDRESS6) {
             Some(address) => address,
-            None => free6(&used(view)).ok_or_else(|| exhausted(ADDRESS6))?.to_string(),
+            None => free_ipv6_subnet(&used_subnets(view)).ok_or_else(|| exhausted(ADDRESS6))?.to_string(),
         };
         config.insert(ADDRESS6.into(), address);
         if translated {
             config.entry(nat_key(false).into()).or_insert_with(|| "true".into());
         }
     }
-    bridge_address(&config)?;
+    check_bridge_address(&config)?;
     Ok(config)
 }
 
-/// Returns the largest packet that fits into a tunnel from this member. The others are taken to be like it.
+/// Returns the MTU inside a tunnel from this member. The other members are assumed to have the same.
 fn tunnel_mtu(view: &StateView) -> u32 {
     let cluster = view.members.values().filter_map(|member| member.announced.cluster_address.parse().ok());
     let cluster: Vec<IpAddr> = cluster.map(|address: std::net::SocketAddr| address.ip()).collect();
@@ -139,14 +139,14 @@ fn tunnel_mtu(view: &StateView) -> u32 {
     known.unwrap_or(ETHERNET_MTU).saturating_sub(overhead).max(LOWEST_MTU)
 }
 
-/// Whether this host has IPv6. The others are taken to be like it.
+/// Whether this host has IPv6. The other members are assumed to be the same.
 fn has_ipv6() -> bool {
     fs::read_to_string("/proc/sys/net/ipv6/conf/all/disable_ipv6").is_ok_and(|disabled| disabled.trim() == "0")
 }
 
 /// Returns the uplink of a logical network that names none: the only physical network open to the project.
 fn only_uplink(view: &StateView, project: &ProjectName) -> Result<String, Error> {
-    let open = |n: &&Network| n.kind == NetworkKind::Physical && view.may_lead_out(project, &n.name);
+    let open = |n: &&Network| n.kind == NetworkKind::Physical && view.may_use_uplink(project, &n.name);
     let mut physical = view.networks.values().filter(open);
     match (physical.next(), physical.next()) {
         (Some(only), None) => Ok(only.name.to_string()),
@@ -163,7 +163,7 @@ fn exhausted(key: &str) -> Error {
 }
 
 /// Checks that the bridge's own address is a valid host address.
-fn bridge_address(config: &Map) -> Result<(), Error> {
+fn check_bridge_address(config: &Map) -> Result<(), Error> {
     for key in [ADDRESS4, ADDRESS6] {
         let Some(net) = config.get(key).and_then(|v| v.parse::<IpNet>().ok()) else { continue };
         let small = net.max_prefix_len() - net.prefix_len() < 2;
@@ -176,7 +176,7 @@ fn bridge_address(config: &Map) -> Result<(), Error> {
 
 /// Returns the subnets in use: those of the cluster's networks and this host's interfaces and routes, those that are routed to
 /// networks, and the members' addresses.
-fn used(view: &StateView) -> Vec<IpNet> {
+fn used_subnets(view: &StateView) -> Vec<IpNet> {
     let networks = view
         .networks
         .values()
@@ -192,9 +192,9 @@ fn overlaps(candidate: IpNet, used: &[IpNet]) -> bool {
     used.iter().any(|u| u.contains(&candidate.network()) || candidate.contains(&u.network()))
 }
 
-fn free4(used: &[IpNet]) -> Option<IpNet> {
+fn free_ipv4_subnet(used: &[IpNet]) -> Option<IpNet> {
     let mut random = rand::rng();
-    (0..TRIES).find_map(|_| {
+    (0..SUBNET_TRIES).find_map(|_| {
         let address = Ipv4Addr::new(10, random.random_range(1..255), random.random_range(0..255), 1);
         let net = IpNet::V4(Ipv4Net::new(address, 24).ok()?);
         (!overlaps(net, used)).then_some(net)
@@ -202,17 +202,17 @@ fn free4(used: &[IpNet]) -> Option<IpNet> {
 }
 
 /// Returns the first address of a free subnet that holds the instances of a whole cluster.
-fn wide4(used: &[IpNet]) -> Option<IpNet> {
-    BLOCKS.into_iter().find_map(|(block, width, prefix)| {
+fn free_cluster_subnet(used: &[IpNet]) -> Option<IpNet> {
+    CLUSTER_SUBNET_BLOCKS.into_iter().find_map(|(block, width, prefix)| {
         let subnets = Ipv4Net::new(block, width).ok()?.subnets(prefix).ok()?;
         let free = subnets.filter(|net| !overlaps(IpNet::V4(*net), used)).choose(&mut rand::rng())?;
         Ipv4Net::new(free.hosts().next()?, prefix).ok().map(IpNet::V4)
     })
 }
 
-fn free6(used: &[IpNet]) -> Option<IpNet> {
+fn free_ipv6_subnet(used: &[IpNet]) -> Option<IpNet> {
     let mut random = rand::rng();
-    (0..TRIES).find_map(|_| {
+    (0..SUBNET_TRIES).find_map(|_| {
         // A unique local address with a random global id (RFC 4193).
         let part = |random: &mut rand::rngs::ThreadRng| random.random::<u16>();
         let id = [0xfd42, part(&mut random), part(&mut random), part(&mut random)];
@@ -231,7 +231,7 @@ mod tests {
     #[test]
     fn auto_becomes_concrete_and_masqueraded() {
         let config =
-            concrete(&StateView::default(), &ProjectName::default_project(), NetworkKind::Bridge, Map::new(), None)
+            resolve_auto(&StateView::default(), &ProjectName::default_project(), NetworkKind::Bridge, Map::new(), None)
                 .unwrap();
         let net: IpNet = config["ipv4.address"].parse().unwrap();
         assert_eq!(net.prefix_len(), 24);
@@ -245,12 +245,15 @@ mod tests {
     fn none_stays_none_and_own_addresses_are_kept() {
         let view = StateView::default();
         let all = ProjectName::default_project();
-        let config = concrete(&view, &all, NetworkKind::Bridge, map(&[("ipv4.address", "none")]), None).unwrap();
+        let config = resolve_auto(&view, &all, NetworkKind::Bridge, map(&[("ipv4.address", "none")]), None).unwrap();
         assert_eq!(config, map(&[("ipv4.address", "none")]));
         let given = map(&[("ipv4.address", "10.3.4.1/24"), ("ipv6.address", "none")]);
-        assert_eq!(concrete(&view, &all, NetworkKind::Bridge, given.clone(), None).unwrap(), given);
+        assert_eq!(resolve_auto(&view, &all, NetworkKind::Bridge, given.clone(), None).unwrap(), given);
         for bad in ["10.3.4.0/24", "10.3.4.255/24", "10.3.4.1/32"] {
-            assert!(concrete(&view, &all, NetworkKind::Bridge, map(&[("ipv4.address", bad)]), None).is_err(), "{bad}");
+            assert!(
+                resolve_auto(&view, &all, NetworkKind::Bridge, map(&[("ipv4.address", bad)]), None).is_err(),
+                "{bad}"
+            );
         }
     }
 
@@ -258,12 +261,15 @@ mod tests {
     fn logical_networks_get_both_families_and_an_uplink() {
         let view = StateView::default();
         let all = ProjectName::default_project();
-        assert!(concrete(&view, &all, NetworkKind::Ovn, Map::new(), None).unwrap_err().to_string().contains("network"));
-        let config = concrete(&view, &all, NetworkKind::Ovn, map(&[("network", "none")]), None).unwrap();
+        assert!(
+            resolve_auto(&view, &all, NetworkKind::Ovn, Map::new(), None).unwrap_err().to_string().contains("network")
+        );
+        let config = resolve_auto(&view, &all, NetworkKind::Ovn, map(&[("network", "none")]), None).unwrap();
         assert!(config["ipv4.address"].ends_with("/24") && config["ipv6.address"].ends_with("/64"));
         assert!(!config.contains_key("ipv4.nat") && !config.contains_key("ipv6.nat"));
         let config =
-            concrete(&view, &all, NetworkKind::Ovn, map(&[("network", "up"), ("ipv6.address", "none")]), None).unwrap();
+            resolve_auto(&view, &all, NetworkKind::Ovn, map(&[("network", "up"), ("ipv6.address", "none")]), None)
+                .unwrap();
         assert_eq!((config["ipv4.nat"].as_str(), config.get("ipv6.nat")), ("true", None));
     }
 
@@ -271,10 +277,10 @@ mod tests {
     fn a_bridge_for_the_cluster_has_space_for_instances_and_headers() {
         let view = StateView::default();
         let all = ProjectName::default_project();
-        let config = concrete(&view, &all, NetworkKind::Bridge, map(&[("bridge.scope", "cluster")]), None).unwrap();
+        let config = resolve_auto(&view, &all, NetworkKind::Bridge, map(&[("bridge.scope", "cluster")]), None).unwrap();
         assert!(config["ipv4.address"].ends_with(".1/18"), "{config:?}");
         assert_eq!(config["bridge.mtu"], "1430");
-        let elsewhere = wide4(&["10.0.0.0/8".parse().unwrap()]).unwrap();
+        let elsewhere = free_cluster_subnet(&["10.0.0.0/8".parse().unwrap()]).unwrap();
         assert!(elsewhere.to_string().starts_with("172."), "{elsewhere}");
     }
 
@@ -284,7 +290,7 @@ mod tests {
             .filter(|second| *second != 77)
             .map(|second| format!("10.{second}.0.0/16").parse().unwrap())
             .collect();
-        let net = (0..50).find_map(|_| free4(&used)).unwrap();
+        let net = (0..50).find_map(|_| free_ipv4_subnet(&used)).unwrap();
         assert!(net.to_string().starts_with("10.77."), "{net}");
     }
 }

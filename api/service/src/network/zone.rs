@@ -23,7 +23,7 @@ fn show(call: &Call, zone: &Zone) -> wire::Zone {
         name: zone.name.to_string(),
         description: zone.description.clone(),
         config: shown_config(call, zone),
-        used_by: call.seen(call.view.zone_users(&zone.name)),
+        used_by: call.visible_urls(call.view.zone_users(&zone.name)),
         project: zone.project.to_string(),
     }
 }
@@ -87,8 +87,8 @@ pub async fn create(call: Call, body: wire::Zone) -> Outcome {
     let project = zone.project.clone();
     let put = ZoneCommand::Put { zone: Box::new(zone), expect: Expect::Absent };
     let added = call.propose(Command::Zone(put)).await?;
-    call.happened("network-zone-created", format!("/1.0/network-zones/{name}"), Some(&project));
-    call.zones_changed(added.version).await.notify(outcome::created(&location))
+    call.publish_event("network-zone-created", format!("/1.0/network-zones/{name}"), Some(&project));
+    call.zones_changed(added.version).await.add_warning(outcome::created(&location))
 }
 
 pub async fn put(call: Call, name: String, body: Put) -> Outcome {
@@ -107,16 +107,16 @@ pub async fn patch(call: Call, name: String, body: Put) -> Outcome {
 
 async fn update(call: &Call, present: &Zone, zone: Zone) -> Outcome {
     call.check_tag(|| tag(call, present))?;
-    let expect = Expect::Present(call.bound_to(present.generation));
+    let expect = Expect::Present(call.expected_generation(present.generation));
     let updated = call.propose(Command::Zone(ZoneCommand::Put { zone: Box::new(zone), expect })).await?;
     let path = format!("/1.0/network-zones/{}", present.name);
-    call.happened("network-zone-updated", path, Some(&present.project));
-    call.zones_changed(updated.version).await.notify(outcome::done())
+    call.publish_event("network-zone-updated", path, Some(&present.project));
+    call.zones_changed(updated.version).await.add_warning(outcome::done())
 }
 
 pub async fn delete(call: Call, name: String) -> Outcome {
     let zone = find(&call, &name)?;
     let deleted = call.propose(Command::Zone(ZoneCommand::Remove(zone.name))).await?;
-    call.happened("network-zone-deleted", format!("/1.0/network-zones/{name}"), Some(&zone.project));
-    call.zones_changed(deleted.version).await.notify(outcome::done())
+    call.publish_event("network-zone-deleted", format!("/1.0/network-zones/{name}"), Some(&zone.project));
+    call.zones_changed(deleted.version).await.add_warning(outcome::done())
 }

@@ -8,7 +8,7 @@ use basalt_port::secret;
 use tokio::sync::{mpsc, oneshot};
 
 /// Sockets of one secret that may wait until the work takes them.
-const QUEUE: usize = 16;
+const QUEUE_LENGTH: usize = 16;
 
 /// A [`Waiting`] for each secret that can be redeemed. Only the code that creates and attaches streams knows the type of
 /// their sockets. They are kept after the end: a client whose streams attach too late has the right secrets, and reads the
@@ -52,7 +52,7 @@ impl Sockets {
     }
 
     pub(super) fn many<S: Send + 'static>(&self) -> (String, mpsc::Receiver<S>) {
-        let (sender, receiver) = mpsc::channel(QUEUE);
+        let (sender, receiver) = mpsc::channel(QUEUE_LENGTH);
         (self.add(Waiting::Many(sender)), receiver)
     }
 

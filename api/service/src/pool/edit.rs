@@ -10,7 +10,7 @@ use basalt_model::{Command, NodeId};
 use basalt_types::Map;
 use basalt_types::network::Put;
 
-use super::{check_driver_keys, checked, is_local, shown_config, tag};
+use super::{check_config, check_driver_keys, is_local, shown_config, tag};
 use crate::call::Call;
 use crate::error::Error;
 use crate::outcome::{self, Outcome};
@@ -32,20 +32,20 @@ async fn update(call: &Call, name: &str, body: Put, replace: bool) -> Outcome {
     call.check_tag(|| tag(&pool, part))?;
     let given = body.config.unwrap_or_default();
     let shown = shown_config(&pool, part);
-    let mut wanted = checked(call, if replace { given } else { spec::merged(&shown, given) }, &shown)?;
+    let mut wanted = check_config(call, if replace { given } else { spec::merged(&shown, given) }, &shown)?;
     check_driver_keys(pool.kind, &spec::new_values(&wanted, &shown))?;
     let differs = |key: &&str| pool.kind.is_shared() && shown.get(*key) != wanted.get(*key);
     if let Some(key) = pool::CEPH.into_iter().find(differs) {
         return Err(Error::invalid(format!("config.{key}"), "cannot be changed once the pool exists"));
     }
     let grown = grow(call, &pool, part, &shown, &wanted).await?;
-    let options = pool::BTRFS_MOUNT_OPTIONS.text(&wanted).filter(|_| pool.kind == PoolKind::Btrfs);
+    let options = if pool.kind == PoolKind::Btrfs { pool::BTRFS_MOUNT_OPTIONS.text(&wanted) } else { None };
     if let Some(options) = options.filter(|options| pool::BTRFS_MOUNT_OPTIONS.text(&shown) != Some(*options)) {
-        // Wrong ones would keep the pool closed after the next start.
+        // Try the options first, because invalid ones would keep the pool from being mounted after the next restart.
         call.ports.volumes.remount_pool(&pool.name, options).await?;
     }
     if grown.is_some() {
-        // It is the member's own.
+        // The new size is stored in the member's own configuration below.
         wanted.remove(pool::SIZE.name());
     }
     let own = part.and_then(|id| pool.member_config.get(&id));
@@ -54,7 +54,7 @@ async fn update(call: &Call, name: &str, body: Put, replace: bool) -> Outcome {
     config.extend(wanted.into_iter().filter(|(k, v)| own.is_none_or(|own| own.get(k) != Some(v))));
     let update = PoolCommand::Update {
         name: pool.name.clone(),
-        expect: call.bound_to(pool.generation),
+        expect: call.expected_generation(pool.generation),
         description: body.description.unwrap_or_else(|| if replace { String::new() } else { pool.description.clone() }),
         config,
     };
@@ -64,7 +64,7 @@ async fn update(call: &Call, name: &str, body: Put, replace: bool) -> Outcome {
         config.insert(pool::SIZE.name().to_owned(), size);
         call.propose(Command::Pool(PoolCommand::SetMemberConfig { name: pool.name.clone(), node, config })).await?;
     }
-    call.happened("storage-pool-updated", format!("/1.0/storage-pools/{name}"), None);
+    call.publish_event("storage-pool-updated", format!("/1.0/storage-pools/{name}"), None);
     outcome::done()
 }
 
@@ -83,14 +83,14 @@ async fn grow(
     for key in pool::TABLE.iter().filter(|entry| entry.local).map(|entry| entry.name) {
         let held = shown.get(key);
         let asked = wanted.get(key);
-        // A change for all members does not name what belongs to each.
+        // A request without a target omits the member-specific keys.
         if held == asked || part.is_none() && asked.is_none() {
             continue;
         }
         let refused = |why: &str| Err(Error::invalid(format!("config.{key}"), why));
-        match (asked.filter(|_| key == pool::SIZE.name()), part) {
-            (None, _) if asked.is_none() => return refused("cannot be unset once the pool exists"),
-            (None, _) => return refused("cannot be changed once the pool exists"),
+        match (asked, part) {
+            (None, _) => return refused("cannot be unset once the pool exists"),
+            (Some(_), _) if key != pool::SIZE.name() => return refused("cannot be changed once the pool exists"),
             (Some(_), None) => {
                 return refused("can only be changed for one member at a time: specify it with --target");
             }

@@ -8,7 +8,7 @@ use basalt_model::{Command, ProjectName};
 
 use crate::call::Call;
 use crate::error::Error;
-use crate::instance::delete::may_be_deleted;
+use crate::instance::delete::check_deletable;
 use crate::wait;
 
 /// Action in the audit log.
@@ -19,12 +19,12 @@ const DELETED: &str = "deleted-with-project";
 pub(crate) async fn all(call: &Call, project: &ProjectName) -> Result<(), Error> {
     let held = call.view.instances.values().filter(|i| i.project == *project);
     let held: Vec<Instance> = held.cloned().collect();
-    let mut waiting = held.iter().filter(|instance| !call.view.is_off(instance));
+    let mut waiting = held.iter().filter(|instance| !call.view.is_owner_fenced(instance));
     if let Some(lost) = waiting.find_map(|instance| wait::lost_owner(&call.view, instance.id)) {
         return Err(lost);
     }
     for instance in &held {
-        may_be_deleted(call, instance)?;
+        check_deletable(call, instance)?;
     }
     for instance in &held {
         call.force_run(instance.id, Intent::Deleted).await?;
@@ -39,24 +39,24 @@ pub(crate) async fn all(call: &Call, project: &ProjectName) -> Result<(), Error>
             let lost = view.instances.get(&instance.id).and_then(|instance| wait::lost_owner(&view, instance.id));
             return Err(lost.unwrap_or(error));
         }
-        call.happened("instance-deleted", format!("/1.0/instances/{}", instance.name), Some(project));
+        call.publish_event("instance-deleted", format!("/1.0/instances/{}", instance.name), Some(project));
     }
-    separate(call, project).await?;
-    for object in call.latest().held_by(project) {
+    remove_references(call, project).await?;
+    for object in call.latest().objects_in_project(project) {
         let path = object.path();
         let Some(removal) = object.removal else { continue };
         call.propose(removal).await?;
         call.trace(DELETED, path.clone(), project);
         if object.section == Section::Images {
-            call.happened_in("image-deleted", path, project);
+            call.publish_project_event("image-deleted", path, project);
         }
     }
     Ok(())
 }
 
-/// Removes devices of profiles, rules and peerings, which nothing depends on: with them, the project's networks and ACLs
-/// refer to each other in cycles, and its storage volumes are in use.
-async fn separate(call: &Call, project: &ProjectName) -> Result<(), Error> {
+/// Removes profile devices, ACL rules and peerings first. Otherwise the project's networks and ACLs would refer to each
+/// other in cycles, and its storage volumes would be in use.
+async fn remove_references(call: &Call, project: &ProjectName) -> Result<(), Error> {
     let view = call.latest();
     for profile in view.profiles.values().filter(|p| p.project == *project && !p.devices.is_empty()) {
         let bare = ProfileCommand::Update {

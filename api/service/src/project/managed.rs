@@ -7,7 +7,7 @@ use basalt_types::Map;
 use crate::error::Error;
 
 /// Restrictions whose values all keep the project confined. Any other, including a future one, can only be tightened.
-const FREE: [&str; 12] = [
+const SAFE_RESTRICTIONS: [&str; 12] = [
     project::RESTRICTED_BACKUPS.name(),
     project::RESTRICTED_BACKUPS_TARGETS.name(),
     project::RESTRICTED_CLUSTER_GROUPS.name(),
@@ -22,8 +22,8 @@ const FREE: [&str; 12] = [
     project::RESTRICTED_SNAPSHOTS.name(),
 ];
 
-/// Values of the other restrictions that open nothing.
-const CLOSED: [&str; 5] = ["block", "mac", "managed", "required", "unprivileged"];
+/// Values of the other restrictions that grant no additional access.
+const RESTRICTIVE_VALUES: [&str; 5] = ["block", "mac", "managed", "required", "unprivileged"];
 
 /// Checks a change from the `present` configuration, which is empty for a new project.
 pub(super) fn check(wanted: &Map, present: &Map) -> Result<(), Error> {
@@ -41,12 +41,12 @@ pub(super) fn check(wanted: &Map, present: &Map) -> Result<(), Error> {
     let opens = |key: &&String| {
         let default = keys::find(project::TABLE, key).map_or("", |entry| entry.default);
         let value = wanted.get(*key).map_or(default, String::as_str);
-        wanted.get(*key) != present.get(*key) && !CLOSED.contains(&value)
+        wanted.get(*key) != present.get(*key) && !RESTRICTIVE_VALUES.contains(&value)
     };
     // If any interface is allowed, the list of networks is the only limit on those of the host.
     let networks =
         (project::RESTRICTED_DEVICES_NIC.of(wanted) != "allow").then_some(project::RESTRICTED_NETWORKS_ACCESS.name());
-    let is_free = |key: &str| FREE.contains(&key) || networks == Some(key);
+    let is_free = |key: &str| SAFE_RESTRICTIONS.contains(&key) || networks == Some(key);
     let guarded = wanted.keys().chain(present.keys()).filter(|key| is_restriction(key) && !is_free(key));
     match guarded.into_iter().find(opens) {
         Some(key) => {

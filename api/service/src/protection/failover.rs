@@ -21,7 +21,7 @@ fn is_current(view: &ClusterState, instance: &Instance, age: u64) -> bool {
 fn ages(assessor: &Assessor<'_>, instance: &Instance) -> Option<Vec<u64>> {
     let view = assessor.view;
     let reported = assessor.copies?.get(&instance.id).into_iter().flatten();
-    let usable = reported.filter(|(keeper, _)| view.online(*keeper) && view.is_keeper(*keeper, instance.id));
+    let usable = reported.filter(|(keeper, _)| view.online(*keeper) && view.is_assigned_standby(*keeper, instance.id));
     Some(usable.map(|(_, age)| *age).collect())
 }
 
@@ -36,7 +36,7 @@ pub(super) fn of_failover(assessor: &Assessor<'_>, instance: &Instance) -> Verdi
         let reason = "no member keeps a standby copy so far; if that lasts, `basalt warning list` has the cause";
         return verdict(Level::Bad, "No copy yet", reason);
     }
-    if let Some(why) = view.stays_with_member(instance) {
+    if let Some(why) = view.takeover_blocker(instance) {
         return verdict(Level::Bad, "Impossible", why);
     }
     if is_cut_off(assessor.standing) {

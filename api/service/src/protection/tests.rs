@@ -75,7 +75,7 @@ fn nothing_is_good_without_a_quorum() {
     bed.standing.stale = true;
     bed.standing.last_contact = Some(Duration::from_secs(1));
     assert_eq!(bed.levels(), [Level::Good; 4], "an election changes nothing");
-    bed.standing.last_contact = Some(LEADER_LOST);
+    bed.standing.last_contact = Some(LEADER_TIMEOUT);
     assert_eq!(bed.levels(), [Level::Unknown; 4]);
 }
 

@@ -43,7 +43,7 @@ pub(crate) fn take(call: &Call, wanted: &mut Map) -> Result<Option<SocketAddr>, 
     for key in [KEY, CLUSTER_KEY] {
         let Some(value) = wanted.remove(key).filter(|value| *value != known) else { continue };
         let address = parse(&value).ok_or_else(|| Error::invalid(key, format!("{value:?} is not an IP address")))?;
-        if let Some(address) = checked(call.ports.listen, address).map_err(|why| Error::invalid(key, why))? {
+        if let Some(address) = check_reachable(call.ports.listen, address).map_err(|why| Error::invalid(key, why))? {
             new.get_or_insert(address);
         }
     }
@@ -67,8 +67,8 @@ fn parse(text: &str) -> Option<SocketAddr> {
     }
 }
 
-/// Checks that the API listens on an address of this host; `None` for all of them.
-fn checked(listen: SocketAddr, wanted: SocketAddr) -> Result<Option<SocketAddr>, String> {
+/// Checks that the API can be reached at `wanted` on this host. Returns `None` for a wildcard address.
+fn check_reachable(listen: SocketAddr, wanted: SocketAddr) -> Result<Option<SocketAddr>, String> {
     let ip = wanted.ip();
     let port = wanted.port();
     if port != listen.port() {
@@ -87,12 +87,12 @@ fn checked(listen: SocketAddr, wanted: SocketAddr) -> Result<Option<SocketAddr>,
     }
 }
 
-/// Checks that this member can listen where the changed keys in `own` say, instead of where `shown` says.
+/// Checks that this member can listen on the new addresses in `own`. `shown` has the current addresses.
 pub(crate) fn check_listeners(own: &Map, shown: &Map) -> Result<(), Error> {
     for (key, port) in [(CORE_METRICS_ADDRESS.name(), METRICS_PORT), (CORE_WEB_ADDRESS.name(), WEB_PORT)] {
         let in_config = |config: &Map| parse_listen(config.get(key)?, port).ok();
         let Some(wanted) = in_config(own) else { continue };
-        // The present listener makes way for the new one.
+        // The current listener will release its port, so only the address is tested.
         let makes_way = in_config(shown).is_some_and(|present| present.port() == wanted.port());
         TcpListener::bind((wanted.ip(), if makes_way { 0 } else { wanted.port() }))
             .map_err(|error| Error::invalid(key, format!("this member cannot listen on {wanted}: {error}")))?;
@@ -120,7 +120,7 @@ mod tests {
     fn addresses_are_those_that_basaltd_listens_on() {
         let at = |listen: &str, wanted: &str| {
             let wanted = parse(wanted).ok_or_else(|| "no address".to_owned())?;
-            checked(listen.parse().unwrap(), wanted).map(|address| address.map(|address| address.to_string()))
+            check_reachable(listen.parse().unwrap(), wanted).map(|address| address.map(|address| address.to_string()))
         };
         for any in [":8443", "[::]:8443", "0.0.0.0:8443", "::", "0.0.0.0"] {
             assert_eq!(at("[::]:8443", any), Ok(None), "{any}");

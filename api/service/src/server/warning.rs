@@ -69,13 +69,13 @@ pub async fn put(call: Call, id: String, body: wire::Put) -> Outcome {
         other => return Err(Error::invalid("status", format!("{other:?} is neither acknowledged nor new"))),
     };
     call.propose(Command::Warning(WarningCommand::SetStatus { id: warning.id, status })).await?;
-    call.happened(action, format!("/1.0/warnings/{id}"), warning.cause.project.as_ref());
+    call.publish_event(action, format!("/1.0/warnings/{id}"), warning.cause.project.as_ref());
     outcome::done()
 }
 
 pub async fn delete(call: Call, id: String) -> Outcome {
     let warning = find(&call, &id)?;
     call.propose(Command::Warning(WarningCommand::Remove(warning.id))).await?;
-    call.happened("warning-deleted", format!("/1.0/warnings/{id}"), warning.cause.project.as_ref());
+    call.publish_event("warning-deleted", format!("/1.0/warnings/{id}"), warning.cause.project.as_ref());
     outcome::done()
 }

@@ -1,5 +1,5 @@
-//! Devices of profiles that would take the place of another one in a container: its path, or the name of its interface.
-//! Both are refused. Two disks at one path do not keep the container from starting, so saved data may bring them along.
+//! Refuses devices of profiles that would have the same path or interface name as another device of a container. Two
+//! disks at one path do not keep the container from starting, so they are accepted in restored data.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -14,7 +14,7 @@ use basalt_types::Devices;
 use super::place;
 use crate::error::Error;
 
-/// Two devices in one place.
+/// Two devices with the same path or interface name.
 struct Clash {
     key: &'static str,
     value: String,
@@ -104,7 +104,7 @@ fn of_spec(state: &ClusterState, project: &ProjectName, spec: &Spec, present: Op
 /// those in a project.
 ///
 /// # Errors
-/// Names the profile's device, and the first container in which another one has its place.
+/// Names the profile's device, and the first container in which it clashes with another device.
 pub fn check_users(
     state: &ClusterState,
     profile: &Profile,
@@ -132,7 +132,7 @@ pub fn check_users(
     Ok(())
 }
 
-/// Returns the places that several devices have `after` a change, unless several had them `before`.
+/// Returns the clashes that exist `after` a change and did not exist `before`.
 fn find(before: Vec<(String, Device)>, after: Vec<(String, Device)>) -> Vec<Clash> {
     let mut shared: BTreeMap<(&str, String), usize> = BTreeMap::new();
     for held in before.into_iter().filter_map(|(_, device)| place(device)) {
@@ -140,7 +140,7 @@ fn find(before: Vec<(String, Device)>, after: Vec<(String, Device)>) -> Vec<Clas
     }
     let mut taken = BTreeMap::new();
     let clash = |(name, device): (String, Device)| {
-        // The cluster itself sees to it that there is one root disk.
+        // The state machine ensures that there is only one root disk.
         let wanted = place(device).filter(|(_, value)| value != "/")?;
         let other = taken.insert(wanted.clone(), name.clone())?;
         let is_new = shared.get(&wanted).is_none_or(|devices| *devices < 2);

@@ -1,19 +1,19 @@
-//! The last steps with a whole spec, whose type, keys, devices and profiles have to go together.
+//! Final validation of a whole spec, whose type, keys, devices and profiles must be consistent.
 //!
 //! A spec often replaces the `present` one. What stays the same is not checked, as in [`Given`](super::Given).
 
 use basalt_model::device::{self, Device};
 use basalt_model::instance::{Instance, Kind, Spec};
 use basalt_model::keys::{self, instance};
-use basalt_model::limit::{Cpu, most_processors};
+use basalt_model::limit::{Cpu, max_processors};
 use basalt_model::restriction::check_vm_directories;
 use basalt_model::{ClusterState, Mac, ProjectName, StateView};
 use basalt_types::{Devices, Map};
 use rand::RngExt;
 
 use super::{
-    changed, clash, fixed_address, invalid_device, nat, new_values, own_places, root_disk, standby_gaps, taken_port,
-    unenforced, vm,
+    changed, check_unique_places, clash, fixed_address, invalid_device, nat, new_values, root_disk, standby_gaps,
+    taken_port, unenforced, vm,
 };
 use crate::error::Error;
 
@@ -31,14 +31,14 @@ pub fn complete(
     let (config, devices) = replaced(present);
     let new = new_values(&spec.config, config);
     keys::check_kind(&new, spec.kind).map_err(|wrong| Error::keys("config", &wrong))?;
-    // New instances only go to members that have as many.
+    // New instances need no check, because they are placed only on members with enough CPUs.
     if present.is_some() && spec.kind == Kind::VirtualMachine {
         check_processors(view, &new)?;
     }
     let parsed = view.parsed_devices(project, &spec);
     if present.is_none_or(|present| (&present.devices, &present.profiles) != (&spec.devices, &spec.profiles)) {
         check_engine(view, project, &spec, devices)?;
-        own_places(clash::without_hidden(parsed.clone(), &spec.devices), &spec.devices, devices)?;
+        check_unique_places(clash::without_hidden(parsed.clone(), &spec.devices), &spec.devices, devices)?;
         clash::check(view, project, &spec, present)?;
         nat::check(view, project, &spec, devices)?;
     }
@@ -53,9 +53,6 @@ pub fn complete(
 
 /// Refuses disks and limits that would have no effect, unless `former` has them too: the instance that is changed or
 /// copied. Saved data is exempt, so this is no part of [`complete`].
-///
-/// # Errors
-/// Names the device.
 pub fn check_effect(
     state: &ClusterState,
     project: &ProjectName,
@@ -66,10 +63,10 @@ pub fn check_effect(
     unenforced::check(state, project, spec, former)
 }
 
-/// Returns what users should know of a spec that is accepted and replaces that of `present`: values that have no effect,
-/// or not yet.
+/// Returns warnings for an accepted spec that replaces that of `present`: values that have no effect, or no immediate
+/// effect.
 pub fn warnings(state: &ClusterState, project: &ProjectName, spec: &Spec, present: Option<&Instance>) -> Vec<String> {
-    if present.is_some_and(|present| present.spec.is_same_but_for_notes(spec)) {
+    if present.is_some_and(|present| present.spec.is_same_except_user_metadata(spec)) {
         return Vec::new();
     }
     let (_, devices) = replaced(present.map(|present| &present.spec));
@@ -80,7 +77,7 @@ pub fn warnings(state: &ClusterState, project: &ProjectName, spec: &Spec, presen
     }
     if present.is_none() && spec.kind == Kind::VirtualMachine {
         let pool = state.root_pool(project, spec).and_then(|name| state.pools.get(&name));
-        all.extend(pool.and_then(|pool| root_disk::on_fuse(state, &pool.name, pool.kind)));
+        all.extend(pool.and_then(|pool| root_disk::zfs_fuse_warning(state, &pool.name, pool.kind)));
     }
     all.extend(present.and_then(|present| vm::warning(state, spec, present)));
     all.extend(taken_port::warnings(state, &spec.devices, devices));
@@ -98,9 +95,6 @@ fn replaced(present: Option<&Spec>) -> (&Map, &Devices) {
 
 /// Checks that the instance's engine supports its own devices. Devices of its profiles, which containers and virtual
 /// machines share, are not checked: an engine leaves out those that it does not support.
-///
-/// # Errors
-/// Names the device and the key at fault.
 fn check_engine(state: &ClusterState, project: &ProjectName, spec: &Spec, present: &Devices) -> Result<(), Error> {
     for (name, properties) in changed(&spec.devices, present) {
         let device = device::parse(properties).map_err(|wrong| invalid_device(name, wrong))?;
@@ -120,7 +114,7 @@ fn check_engine(state: &ClusterState, project: &ProjectName, spec: &Spec, presen
 fn check_processors(state: &ClusterState, new: &Map) -> Result<(), Error> {
     let Some(Cpu::Count(wanted)) = instance::LIMITS_CPU.of(new) else { return Ok(()) };
     let Some(cpus) = state.members.values().map(|member| member.announced.cpus).max() else { return Ok(()) };
-    let most = most_processors(cpus);
+    let most = max_processors(cpus);
     if wanted <= most {
         return Ok(());
     }

@@ -1,4 +1,4 @@
-//! Fixed addresses that an interface does not get, or not yet: DHCP gives them out when a guest asks.
+//! Warnings about fixed addresses that an interface does not get, or gets only with its next DHCP request.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -29,7 +29,7 @@ pub(super) fn warnings(
         // A new interface has no address that it could keep.
         let keeps_old = runs && old.is_some_and(|old| old.parent == nic.parent);
         for ip in nic.addresses().filter(|ip| network.kind == NetworkKind::Bridge && !had(ip)) {
-            let what = match gives(network, ip) {
+            let what = match can_assign(network, ip) {
                 false => format!("network {} does not assign {ip}: set it in the instance", network.name),
                 true if keeps_old => {
                     format!("the instance gets {ip} with its next DHCP request: restart it to apply the address")
@@ -42,8 +42,8 @@ pub(super) fn warnings(
     reported
 }
 
-/// Whether the network's DHCP server has such addresses for interfaces.
-fn gives(network: &Network, ip: IpAddr) -> bool {
+/// Whether the network's DHCP server can assign this address.
+fn can_assign(network: &Network, ip: IpAddr) -> bool {
     let served = if ip.is_ipv4() {
         bridge::IPV4_DHCP.of(&network.config)
     } else {

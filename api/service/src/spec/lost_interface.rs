@@ -5,10 +5,15 @@ use basalt_model::{ClusterState, ProjectName};
 
 /// Returns a warning if an instance is missing interfaces that it, or the instance that it is copied from, has in
 /// another project. A user may have replaced one with a device of the same name.
-pub fn warning(state: &ClusterState, before: (&ProjectName, &Spec), after: (&ProjectName, &Spec)) -> Option<String> {
-    let (project, spec) = after;
+pub fn warning(
+    state: &ClusterState,
+    old_project: &ProjectName,
+    old_spec: &Spec,
+    project: &ProjectName,
+    spec: &Spec,
+) -> Option<String> {
     let kept = state.interfaces(project, spec);
-    let mut lost: Vec<String> = state.interfaces(before.0, before.1).difference(&kept).cloned().collect();
+    let mut lost: Vec<String> = state.interfaces(old_project, old_spec).difference(&kept).cloned().collect();
     lost.retain(|name| !spec.devices.contains_key(name));
     let why = || {
         format!(
@@ -17,7 +22,7 @@ pub fn warning(state: &ClusterState, before: (&ProjectName, &Spec), after: (&Pro
             lost.join(", ")
         )
     };
-    (before.0 != project && !lost.is_empty()).then(why)
+    (old_project != project && !lost.is_empty()).then(why)
 }
 
 #[cfg(test)]
@@ -36,7 +41,7 @@ mod tests {
         let here = ProjectName::default_project();
         let there = ProjectName::new("lab").unwrap();
         let spec = testing::instance("c1").spec;
-        let reported = |project: &ProjectName, after: &Spec| warning(&state, (&here, &spec), (project, after));
+        let reported = |project: &ProjectName, after: &Spec| warning(&state, &here, &spec, project, after);
         assert!(reported(&there, &spec).unwrap().starts_with("the instance is missing interface eth0, which "));
         let without = Spec { profiles: Vec::new(), ..spec.clone() };
         assert_eq!(reported(&here, &without), None, "its user chose other profiles");

@@ -9,12 +9,9 @@ use basalt_types::Devices;
 use super::invalid_device;
 use crate::error::Error;
 
-/// Checks that they lead to interfaces of the instance, except those that are already `present`: the interface may have
-/// lost its address since. Those of profiles are not checked, like other devices in [`super::complete`]; the member does
-/// when it starts the instance.
-///
-/// # Errors
-/// Names the device and the key at fault.
+/// Checks that NAT proxies lead to interfaces of the instance. Proxies that are already `present` are skipped, because
+/// the interface may have lost its address since. Proxies of profiles are not checked, like other devices in
+/// [`super::complete`]; the member checks them when it starts the instance.
 pub(super) fn check(state: &ClusterState, project: &ProjectName, spec: &Spec, present: &Devices) -> Result<(), Error> {
     let all = state.parsed_devices(project, spec);
     for (name, device) in all.iter().filter(|(name, _)| spec.devices.get(name) != present.get(name)) {

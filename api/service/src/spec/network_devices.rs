@@ -10,9 +10,6 @@ use super::taken_port::{self, is_wildcard, ranges};
 use crate::error::Error;
 
 /// Checks the devices that a user has just written. Saved configurations come back without this check.
-///
-/// # Errors
-/// Names the device and the key at fault.
 pub(super) fn check(state: &ClusterState, given: &Devices, present: &Devices) -> Result<(), Error> {
     let parse = |properties: &Map| device::parse(properties).ok();
     for (name, properties) in given.iter().filter(|(name, properties)| present.get(*name) != Some(*properties)) {
@@ -36,7 +33,8 @@ pub(super) fn check(state: &ClusterState, given: &Devices, present: &Devices) ->
     Ok(())
 }
 
-/// Returns the refusal of a proxy that listens on a port of the cluster. Its instance can move to any member.
+/// Returns the error for a proxy that listens on a port that the cluster uses. The addresses of all members count,
+/// because the instance can move to any of them.
 fn cluster_port(state: &ClusterState, device: &Proxy) -> Option<(&'static str, String)> {
     if device.bind != Side::Member {
         return None;
@@ -51,7 +49,7 @@ fn cluster_port(state: &ClusterState, device: &Proxy) -> Option<(&'static str, S
     Some((proxy::LISTEN.name(), format!("{used}: choose another port")))
 }
 
-/// Returns the refusal of a proxy whose port leads elsewhere.
+/// Returns the error for a proxy whose port is taken by a forward, a load balancer or another proxy.
 fn forwarded_port(
     state: &ClusterState,
     device: &Proxy,

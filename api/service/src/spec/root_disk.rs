@@ -1,10 +1,10 @@
-//! What users should know of root disks in pools that should be replaced.
+//! Warnings about disks in pools with an outdated storage driver.
 
 use basalt_model::pool::{PoolKind, ZFS_FUSE};
 use basalt_model::{ClusterState, PoolName};
 
-/// Returns what users should know of disks in a pool whose members have no ZFS but zfs-fuse.
-pub fn on_fuse(state: &ClusterState, pool: &PoolName, kind: PoolKind) -> Option<String> {
+/// Returns a warning if the pool is a ZFS pool and some members provide ZFS only through zfs-fuse.
+pub fn zfs_fuse_warning(state: &ClusterState, pool: &PoolName, kind: PoolKind) -> Option<String> {
     let has_fuse = |drivers: &std::collections::BTreeMap<String, String>| {
         drivers.get(PoolKind::Zfs.as_str()).is_some_and(|version| version.starts_with(ZFS_FUSE))
     };
@@ -34,10 +34,10 @@ mod tests {
             state.members.insert(member.id, member);
         }
         let name = pool("tank").name;
-        let reported = on_fuse(&state, &name, PoolKind::Zfs).unwrap();
+        let reported = zfs_fuse_warning(&state, &name, PoolKind::Zfs).unwrap();
         assert!(reported.starts_with("pool tank is on zfs-fuse on n1, which"), "{reported}");
-        assert_eq!(on_fuse(&state, &name, PoolKind::Dir), None);
+        assert_eq!(zfs_fuse_warning(&state, &name, PoolKind::Dir), None);
         state.members.remove(&NodeId(1));
-        assert_eq!(on_fuse(&state, &name, PoolKind::Zfs), None);
+        assert_eq!(zfs_fuse_warning(&state, &name, PoolKind::Zfs), None);
     }
 }

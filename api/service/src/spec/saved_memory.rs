@@ -1,5 +1,5 @@
-//! Devices that keep the memory of a virtual machine from being saved, although `migration.stateful` wants that: directories that
-//! others see, disks that would not match it after a while, and hardware whose state is not saved.
+//! Refuses devices that prevent saving the memory of a VM with `migration.stateful`: shared directories, writable disks
+//! that could diverge from the saved memory, and hardware whose state is not saved.
 
 use basalt_model::device::{self, Device};
 use basalt_model::instance::{Instance, Kind, Spec};
@@ -15,9 +15,6 @@ use crate::error::Error;
 type Obstacle = (String, &'static str);
 
 /// Checks a VM, ignoring devices that already prevented saving the memory of the `present` one.
-///
-/// # Errors
-/// Names the device.
 pub(super) fn check(
     state: &ClusterState,
     project: &ProjectName,
@@ -29,9 +26,6 @@ pub(super) fn check(
 }
 
 /// Checks a VM whose profiles differ `after` a change.
-///
-/// # Errors
-/// Names the device.
 pub(super) fn check_user(before: &ClusterState, after: &ClusterState, user: &Instance) -> Result<(), Error> {
     refuse(&obstacles(before, &user.project, &user.spec), obstacles(after, &user.project, &user.spec))
 }
@@ -58,7 +52,7 @@ fn remedy(state: &ClusterState, project: &ProjectName, properties: &Map, is_own:
     let disk = "set readonly=true";
     match device::parse(properties).ok()? {
         Device::Passthrough(_) => Some("attach no hardware of the member"),
-        // Those of profiles are for containers.
+        // Directory mounts from profiles apply only to containers.
         Device::Mount(_) => is_own.then_some(directory),
         Device::Drive(drive) => (!drive.readonly && !drive.source.to_lowercase().ends_with(".iso")).then_some(disk),
         Device::Volume(volume) => {

@@ -3,7 +3,8 @@
 use basalt_model::ClusterState;
 use basalt_model::instance::{Instance, Spec};
 
-/// Returns the gaps that a spec opens in the protection of an instance, or of those that share its storage volumes.
+/// Returns the new standby copy warnings that a spec causes for an instance, or for the instances that share its
+/// storage volumes.
 pub(super) fn gaps(state: &ClusterState, spec: &Spec, present: &Instance) -> Vec<String> {
     let mut after = state.clone();
     let changed = Instance { spec: spec.clone(), ..present.clone() };

@@ -1,5 +1,5 @@
-//! Keeps proxies apart from forwards, load balancers and proxies with `nat=true`. These take their packets in the firewall,
-//! so another proxy on the same port would get nothing.
+//! Detects port conflicts of proxies with forwards, load balancers and proxies with `nat=true`. The firewall redirects
+//! the packets of the latter, so another proxy on the same port would receive nothing.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -11,7 +11,7 @@ use basalt_model::network::{Network, NetworkKind};
 use basalt_model::{ClusterState, NetworkKey, ProjectName};
 use basalt_types::{Devices, Map};
 
-/// First and last port of an address.
+/// A transport protocol, an address, and the first and last port of a range.
 pub type Range = (Transport, IpAddr, u16, u16);
 
 /// Says which port of a proxy is taken, if any is. The proxy is one of the devices `given` in place of those `present`.
@@ -39,8 +39,8 @@ pub(super) fn conflict(state: &ClusterState, proxy: &Proxy, given: &Devices, pre
     None
 }
 
-/// Returns a warning for each proxy in `given` whose port is taken, unless the device is already `present`. Only saved
-/// configurations get this far: they come back even so.
+/// Returns a warning for each proxy in `given` whose port is taken, unless the device is already `present`. Only
+/// restored configurations have such proxies, because new ones are refused.
 pub fn warnings(state: &ClusterState, given: &Devices, present: &Devices) -> Vec<String> {
     let warning = |(name, properties): (&String, &Map)| {
         let why = conflict(state, &on_member(properties)?, given, present)?;
@@ -68,7 +68,8 @@ pub fn displaced_proxy(
 
 /// Whether a network that listens at `taken` gets packets that are meant for a proxy at `own`.
 fn displaces(network: &Network, taken: &Range, own: &Range) -> bool {
-    // No member has the addresses of a logical network. One that is forwarded as a whole belongs to its target.
+    // A wildcard proxy is not affected by the addresses of a logical network, which no member has, nor by an address
+    // that is forwarded as a whole, which belongs to its target.
     let may_be_shared = network.kind == NetworkKind::Bridge && (taken.2, taken.3) != (0, u16::MAX);
     overlap(own, taken) && (own.1 == taken.1 || may_be_shared && is_wildcard(own.1, taken.1))
 }
@@ -81,7 +82,8 @@ struct ConfiguredProxy<'a> {
     description: String,
 }
 
-/// Includes unused profiles, as adding a profile to an instance is not checked.
+/// Returns all proxies that listen on a member. Includes those of unused profiles, as adding a profile to an instance
+/// is not checked.
 fn all_proxies(state: &ClusterState) -> impl Iterator<Item = ConfiguredProxy<'_>> {
     let instances =
         state.instances.values().map(|one| ("instance", one.name.as_str(), &one.project, &one.spec.devices));
@@ -96,7 +98,7 @@ fn all_proxies(state: &ClusterState) -> impl Iterator<Item = ConfiguredProxy<'_>
 
 /// Returns the device if it is a proxy that listens on a member.
 fn on_member(properties: &Map) -> Option<Proxy> {
-    // First, as parsing the devices of all instances would take long.
+    // Test the type first, because parsing the devices of all instances would be slow.
     if TYPE.text(properties) != Some("proxy") {
         return None;
     }
@@ -108,7 +110,7 @@ fn on_member(properties: &Map) -> Option<Proxy> {
 pub fn of_forward(forward: &Forward) -> BTreeSet<Range> {
     let ports = forward.mapped().into_iter().map(|(transport, port, ..)| (transport, forward.listen, port, port));
     let rest = [Transport::Tcp, Transport::Udp].map(|transport| (transport, forward.listen, 0, u16::MAX));
-    ports.chain(rest.into_iter().filter(|_| forward.default_target().is_some())).collect()
+    if forward.default_target().is_some() { ports.chain(rest).collect() } else { ports.collect() }
 }
 
 /// Returns what a load balancer listens at.

@@ -1,7 +1,8 @@
 //! Limits that the pool of a container's disk cannot enforce: a root `size` in plain directories, and a speed on ZFS.
 //!
-//! A request that brings one about is refused. A profile may have them, as they hold for VMs. An instance that has one
-//! keeps it, also in its copies and backups: it takes effect after a move to another pool.
+//! A request that introduces such a limit is refused. A profile may have these limits, as they work for VMs. An
+//! instance that already has one keeps it, also in its copies and backups: it takes effect after a move to another
+//! pool.
 
 use basalt_model::device::{self, Device};
 use basalt_model::instance::{Instance, Kind, Spec};

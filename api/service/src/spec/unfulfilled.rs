@@ -1,7 +1,8 @@
-//! Settings that an instance would not get as they are written. They may come from the instance and from its profiles.
+//! Refuses settings that would not take effect as written. They may come from the instance and from its profiles.
 //!
-//! Only what a user has just written is refused. Copies, imports and restores bring their settings along, and a fault
-//! that an instance already has blocks no other change. Failover is the exception: no move or copy promises it in vain.
+//! Only settings that a user has just written are refused. Copies, imports and restores keep their settings, and an
+//! existing fault blocks no other change. Failover is the exception: a move or copy never leaves it enabled where it
+//! cannot work.
 
 use basalt_model::device::{self, Device};
 use basalt_model::instance::{Config, Instance, Kind, Spec};
@@ -20,9 +21,6 @@ use super::vm::refuse;
 use crate::error::Error;
 
 /// Checks an instance, except for faults that the `present` one has, too.
-///
-/// # Errors
-/// Names the key at fault.
 pub fn check(state: &ClusterState, project: &ProjectName, spec: &Spec, present: Option<&Spec>) -> Result<(), Error> {
     let after = faults(state, project, spec);
     if after.is_empty() {
@@ -32,9 +30,6 @@ pub fn check(state: &ClusterState, project: &ProjectName, spec: &Spec, present: 
 }
 
 /// Checks the instances that use the `present` profile, which becomes the `changed` one.
-///
-/// # Errors
-/// Names the key at fault.
 pub fn check_users(state: &ClusterState, present: &Profile, changed: &Profile) -> Result<(), Error> {
     let mut after = state.clone();
     after.profiles.insert((present.project.clone(), present.name.clone()), changed.clone());
@@ -49,9 +44,6 @@ pub fn check_users(state: &ClusterState, present: &Profile, changed: &Profile) -
 
 /// Checks that failover, if it is on, has data to start from, unless that was already missing in the `former` project and
 /// spec of the instance.
-///
-/// # Errors
-/// Names the key.
 pub fn check_failover(
     state: &ClusterState,
     project: &ProjectName,
@@ -102,7 +94,7 @@ fn faults(state: &ClusterState, project: &ProjectName, spec: &Spec) -> Vec<Fault
     faults
 }
 
-/// Finds a range that a container asks for itself, while it shares that of others.
+/// Finds an ID range that a container requests although it is not isolated, and so uses the shared range.
 fn unused_id_range(own: &Config, expanded: &Config) -> Option<Fault> {
     if SECURITY_IDMAP_ISOLATED.of(expanded) {
         return None;
@@ -129,7 +121,7 @@ fn filters_turned_off(properties: &Map) -> Vec<&'static str> {
     filters.into_iter().filter(|(key, is_on)| properties.contains_key(*key) && !is_on).map(|(key, _)| key).collect()
 }
 
-/// Finds a disk that asks for later mounts of the host, which would come without its restrictions.
+/// Finds a restricted disk with mount propagation: later mounts of the host would appear without the restrictions.
 fn unused_propagation(properties: &Map) -> Option<(&'static str, String)> {
     if !matches!(PROPAGATION.text(properties)?, "slave" | "rslave" | "shared" | "rshared") {
         return None;

@@ -7,25 +7,25 @@ use basalt_types::Map;
 
 use crate::error::Error;
 
-/// Keys of instances, with those below them.
+/// Unsupported instance keys, including their subkeys, each with its error message.
 const KEYS: [(&str, &str); 5] = [
     ("security.syscalls.intercept", "interception of system calls is not supported: use a virtual machine"),
     ("security.sev", "encrypted memory (SEV) is not supported"),
-    ("raw.qemu.conf", RAW),
-    ("raw.qemu.qmp", RAW),
-    ("raw.qemu.scriptlet", RAW),
+    ("raw.qemu.conf", RAW_QEMU_ERROR),
+    ("raw.qemu.qmp", RAW_QEMU_ERROR),
+    ("raw.qemu.scriptlet", RAW_QEMU_ERROR),
 ];
-const RAW: &str = "is not supported: give QEMU arguments with raw.qemu";
-const PART_OF_CARD: &str = "GPU partitions are not supported: pass through a whole card, or create a virtual function and add it as a \
+const RAW_QEMU_ERROR: &str = "is not supported: give QEMU arguments with raw.qemu";
+const GPU_SLICE_ERROR: &str = "GPU partitions are not supported: pass through a whole card, or create a virtual function and add it as a \
      device of type pci";
 
-/// Type of the device, and key.
+/// Unsupported device keys: device type, key and error message.
 const DEVICE_KEYS: [(&str, &str, &str); 2] = [
     ("nic", "host_name", "is not supported: Basalt chooses the name, and shows it in the state of the instance"),
     ("nic", "queue.tx.length", "is not supported: set the length of the queue in the instance"),
 ];
 
-/// Type of the device, key, and value.
+/// Unsupported device values: device type, key, value and error message.
 const VALUES: [(&str, &str, &str, &str); 5] = [
     (
         "disk",
@@ -33,9 +33,9 @@ const VALUES: [(&str, &str, &str, &str); 5] = [
         "9p",
         "9p is not supported: without io.bus, a directory is shared with a VM through virtiofs",
     ),
-    ("gpu", "gputype", "mdev", PART_OF_CARD),
-    ("gpu", "gputype", "mig", PART_OF_CARD),
-    ("gpu", "gputype", "sriov", PART_OF_CARD),
+    ("gpu", "gputype", "mdev", GPU_SLICE_ERROR),
+    ("gpu", "gputype", "mig", GPU_SLICE_ERROR),
+    ("gpu", "gputype", "sriov", GPU_SLICE_ERROR),
     (
         "nic",
         "nictype",
@@ -45,9 +45,6 @@ const VALUES: [(&str, &str, &str, &str); 5] = [
 ];
 
 /// Checks the keys of an instance or a profile.
-///
-/// # Errors
-/// Names the key.
 pub(super) fn keys(config: &Map) -> Result<(), Error> {
     for key in config.keys() {
         let is_below = |name: &str| key.strip_prefix(name).is_some_and(|rest| rest.is_empty() || rest.starts_with('.'));
@@ -59,9 +56,6 @@ pub(super) fn keys(config: &Map) -> Result<(), Error> {
 }
 
 /// Checks the keys of the cluster.
-///
-/// # Errors
-/// Names the key.
 pub(crate) fn server(config: &Map) -> Result<(), Error> {
     let is_set = |key: &&str| config.get(*key).is_some_and(|value| !value.is_empty());
     match ["storage.backups_volume", "storage.images_volume"].into_iter().find(is_set) {
@@ -74,9 +68,6 @@ pub(crate) fn server(config: &Map) -> Result<(), Error> {
 }
 
 /// Checks one device.
-///
-/// # Errors
-/// Names the key.
 pub(super) fn device(properties: &Map) -> Result<(), InvalidKey> {
     let has = |key: &str, value: &str| properties.get(key).is_some_and(|found| found == value);
     if let Some((_, key, why)) =

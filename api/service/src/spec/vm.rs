@@ -15,9 +15,6 @@ use super::saved_memory;
 use crate::error::Error;
 
 /// Checks a VM, except for faults that the `present` one has, too.
-///
-/// # Errors
-/// Names the key at fault.
 pub(super) fn check(
     state: &ClusterState,
     project: &ProjectName,
@@ -34,9 +31,6 @@ pub(super) fn check(
 }
 
 /// Checks the VMs that use the `present` profile, which becomes the `changed` one.
-///
-/// # Errors
-/// Names the key at fault.
 pub fn check_users(state: &ClusterState, present: &Profile, changed: &Profile) -> Result<(), Error> {
     let users = state.profile_users(&present.project, &present.name);
     let vms: Vec<&Instance> = users.filter(|user| user.spec.kind == Kind::VirtualMachine).collect();
@@ -57,8 +51,8 @@ pub fn check_users(state: &ClusterState, present: &Profile, changed: &Profile) -
     })
 }
 
-/// Returns a warning if a VM's root disk would shrink while its member is offline. Only that knows whether the disk ever had
-/// the larger size: a mistyped size must be correctable.
+/// Returns a warning if a VM's root disk would shrink while its member is offline. This is not an error: only the owner
+/// knows whether the disk ever had the larger size, and a mistyped size must be correctable.
 pub(super) fn warning(state: &ClusterState, spec: &Spec, present: &Instance) -> Option<String> {
     let size = |spec: &Spec| state.root_disk(&present.project, spec)?.size;
     let is_unchecked = present.placement.owner().is_some_and(|(owner, _)| !state.online(owner));
@@ -99,7 +93,7 @@ fn faults(state: &ClusterState, project: &ProjectName, spec: &Spec) -> Vec<Fault
 fn of_disk(state: &ClusterState, project: &ProjectName, name: &str, properties: &Map) -> Option<Fault> {
     let is_readonly_disk = match device::parse(properties).ok()? {
         Device::Drive(drive) => {
-            if let Some(why) = device::not_raw(drive.source.as_ref()) {
+            if let Some(why) = device::non_raw_image_error(drive.source.as_ref()) {
                 return Some((format!(".{SOURCE}"), why));
             }
             let is_cd =
@@ -129,7 +123,7 @@ fn of_disk(state: &ClusterState, project: &ProjectName, name: &str, properties: 
 
 /// Returns a fault for each device that is one too many on its bus, so that a VM can lose them one by one.
 fn of_buses(devices: &Devices) -> Vec<Fault> {
-    // A disk whose source may be missing may take no port.
+    // Optional disks are not counted, because their source may be missing.
     let required = || devices.values().filter(|properties| REQUIRED.of(properties));
     let sata = required().filter(|device| DiskIo::of(device).bus == DiskBus::Sata).count();
     let usb = required().filter(|device| DiskIo::of(device).bus == DiskBus::Usb || NicBus::of(device) == NicBus::Usb);

@@ -10,14 +10,14 @@ use crate::error::Error;
 use crate::spec;
 
 /// Keys that only the creation of a file system reads.
-const INITIAL: [&str; 3] = [volume::INITIAL_GID.name(), volume::INITIAL_MODE.name(), volume::INITIAL_UID.name()];
+const INITIAL_KEYS: [&str; 3] = [volume::INITIAL_GID.name(), volume::INITIAL_MODE.name(), volume::INITIAL_UID.name()];
 
 /// Keys about the owners of files, which disks do not have.
-const OWNERS: [&str; 2] = [volume::SECURITY_SHIFTED.name(), volume::SECURITY_UNMAPPED.name()];
+const OWNERSHIP_KEYS: [&str; 2] = [volume::SECURITY_SHIFTED.name(), volume::SECURITY_UNMAPPED.name()];
 
-/// Keys that users cannot set: those that LXD and Incus keep about files on their disks, which clients send along with the
-/// configuration of a volume that they copy, and our own.
-const FOREIGN: [&str; 4] = [
+/// Keys that users cannot set: Basalt's own volatile keys, and the ID maps that LXD and Incus store, which clients send
+/// along with the configuration of a volume that they copy.
+const IGNORED_KEYS: [&str; 4] = [
     volume::VOLATILE_RESTORES.name(),
     volume::VOLATILE_IDMAP_LAST.name(),
     volume::VOLATILE_IDMAP_NEXT.name(),
@@ -25,24 +25,21 @@ const FOREIGN: [&str; 4] = [
 ];
 
 /// Checks the configuration of a new volume, and adds the defaults of its pool.
-///
-/// # Errors
-/// Names every invalid key.
 pub(crate) fn new(state: &ClusterState, pool: &Pool, content: Content, given: Map) -> Result<Map, Error> {
-    let mut config = checked(state, given, &Map::new())?;
-    for (key, value) in pool::VOLUME.of(&pool.config).filter(|(key, _)| has_use(content, key)) {
+    let mut config = check_keys(state, given, &Map::new())?;
+    for (key, value) in pool::VOLUME.of(&pool.config).filter(|(key, _)| applies_to(content, key)) {
         config.entry(key.to_owned()).or_insert_with(|| value.to_owned());
     }
     Ok(config)
 }
 
 /// Whether a default of the pool means something for a volume with this content.
-fn has_use(content: Content, key: &str) -> bool {
+fn applies_to(content: Content, key: &str) -> bool {
     match content {
         // Only root disks have layers.
         _ if pool::VOLUME_BLOCK_TYPE.name().strip_prefix("volume.") == Some(key) => false,
         Content::Files => key != volume::SECURITY_SHARED.name(),
-        Content::Block => !INITIAL.contains(&key) && !OWNERS.contains(&key),
+        Content::Block => !INITIAL_KEYS.contains(&key) && !OWNERSHIP_KEYS.contains(&key),
         Content::Iso => false,
     }
 }
@@ -52,8 +49,8 @@ fn has_use(content: Content, key: &str) -> bool {
 /// # Errors
 /// Names every invalid key, or one that cannot be changed any more.
 pub(crate) fn changed(state: &ClusterState, given: Map, present: &Map) -> Result<Map, Error> {
-    let config = checked(state, given, present)?;
-    match INITIAL.iter().find(|key| config.get(**key).is_some_and(|value| present.get(**key) != Some(value))) {
+    let config = check_keys(state, given, present)?;
+    match INITIAL_KEYS.iter().find(|key| config.get(**key).is_some_and(|value| present.get(**key) != Some(value))) {
         Some(key) => {
             Err(Error::invalid(format!("config.{key}"), "applies only to new volumes: change the directory itself"))
         }
@@ -61,8 +58,8 @@ pub(crate) fn changed(state: &ClusterState, given: Map, present: &Map) -> Result
     }
 }
 
-fn checked(state: &ClusterState, mut given: Map, present: &Map) -> Result<Map, Error> {
-    given.retain(|key, _| !FOREIGN.contains(&key.as_str()));
+fn check_keys(state: &ClusterState, mut given: Map, present: &Map) -> Result<Map, Error> {
+    given.retain(|key, _| !IGNORED_KEYS.contains(&key.as_str()));
     spec::check_new(state, volume::TABLE, &given, present)?;
     given.retain(|_, value| !value.is_empty());
     Ok(given)
@@ -70,12 +67,9 @@ fn checked(state: &ClusterState, mut given: Map, present: &Map) -> Result<Map, E
 
 /// Returns the configuration of a copy: what the request says, or else that of the source. A copied disk is not smaller
 /// than its source.
-///
-/// # Errors
-/// Names every invalid key.
 pub(crate) fn copied(state: &ClusterState, source: &CustomVolume, given: Map) -> Result<Map, Error> {
     let given = if given.is_empty() { source.config.clone() } else { given };
-    let mut config = checked(state, given, &source.config)?;
+    let mut config = check_keys(state, given, &source.config)?;
     let key = &volume::SIZE;
     match source.content {
         Content::Files => {}

@@ -36,34 +36,34 @@ pub(crate) async fn post(call: Call, pool: &Pool, body: Post) -> Outcome {
         }
     }
     let config = config::copied(&call.view, &source, body.config)?;
-    let volume = record::record(&call, (&pool.name, &body.name), (source.content, Origin::Empty), config)?;
+    let volume = record::record(&call, &pool.name, &body.name, source.content, Origin::Empty, config)?;
     let with_snapshots = point.is_none() && !body.source.volume_only;
-    let snapshots = if with_snapshots { copied(&call.view, &source, volume.id) } else { Vec::new() };
+    let snapshots = if with_snapshots { copied_snapshots(&call.view, &source, volume.id) } else { Vec::new() };
     let (copy, snapshots) = plan(source.id, point, snapshots);
     let is_resized = volume.size() != source.size();
     let description = if body.description.is_empty() { source.description } else { body.description };
-    // Where nothing else is asked for, the copy is beside its source.
+    // Without a target, the copy is on the same member as its source.
     let owner = if call.target().is_some() { volume.owner } else { source.owner };
     let volume = CustomVolume { origin: Origin::Copy(Box::new(copy)), description, owner, ..volume };
     if is_resized {
         edit::check_enforced(&call, &volume)?;
     }
-    let warning = edit::unlimited(&call, &volume);
+    let warning = edit::unenforced_size_warning(&call, &volume);
     let id = volume.id;
     let url = url(&volume);
     let project = volume.project.clone();
     let create = VolumeCommand::Create { volume: Box::new(volume), snapshots };
     call.propose(Command::Volume(create)).await?;
-    let operation = call.start(copying(&call), |call, handle| async move {
+    let operation = call.start(copy_operation(&call), |call, handle| async move {
         wait::volume::made(&call.tasks, id, &handle).await?;
-        call.happened("storage-volume-created", url, Some(&project));
+        call.publish_event("storage-volume-created", url, Some(&project));
         Ok(Map::new())
     });
     outcome::warned(operation, warning)
 }
 
-/// Returns the parameters of the operation. Stock servers name no resources here.
-fn copying(call: &Call) -> New {
+/// Returns the parameters of the operation. LXD and Incus name no resources here.
+fn copy_operation(call: &Call) -> New {
     let description = "Copying storage volume";
     New { description, project: call.project().ok(), ..New::default() }
 }
@@ -87,14 +87,14 @@ fn source(call: &Call, pool: &Pool, wanted: &Source) -> Result<(CustomVolume, Op
     match point {
         None => Ok((volume.clone(), None)),
         Some(point) => {
-            let point = find::existing(call, volume, point)?;
+            let point = find::snapshot_named(call, volume, point)?;
             Ok((CustomVolume { config: point.spec.config, ..volume.clone() }, Some(point.id)))
         }
     }
 }
 
-/// Returns the snapshots that a copy called `to` gets, oldest first, each with the id that it has in the source.
-pub(crate) fn copied(
+/// Returns the snapshots for the copy with the id `to`, oldest first, each with the id that it has in the source.
+pub(crate) fn copied_snapshots(
     state: &ClusterState,
     source: &CustomVolume,
     to: VolumeId,
@@ -135,16 +135,16 @@ async fn refresh(
     } else {
         Differences::default()
     };
-    let mut snapshots = copied(&call.view, &source, target.id);
+    let mut snapshots = copied_snapshots(&call.view, &source, target.id);
     snapshots.retain(|(id, _)| missing.contains(id));
     let (copy, snapshots) = plan(source.id, point, snapshots);
     let begin = VolumeCommand::Begin { id: target.id, work: Work::Refresh(Box::new(copy)), snapshots, obsolete };
     let job = super::refresh::begin(&call, &target, &source.config, begin).await?;
-    call.start(copying(&call), |call, handle| async move {
+    call.start(copy_operation(&call), |call, handle| async move {
         handle.progress("refresh_progress", format!("Refreshing {}", target.name));
         let ended = wait::job::ended(&call.tasks, target.id, job);
         wait::following(&call.tasks, &handle, "refresh_progress", target.id, ended).await?;
-        call.happened("storage-volume-updated", url(&target), Some(&target.project));
+        call.publish_event("storage-volume-updated", url(&target), Some(&target.project));
         Ok(Map::new())
     })
 }

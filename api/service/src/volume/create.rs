@@ -9,7 +9,7 @@ use basalt_types::volume::Post;
 
 use super::record::record;
 use super::{Place, config, copy, edit, migrate};
-use crate::await_applied::to_the_end;
+use crate::await_applied::run_to_completion;
 use crate::call::Call;
 use crate::error::Error;
 use crate::outcome::{self, Outcome};
@@ -17,8 +17,8 @@ use crate::spec::root_disk;
 use crate::volume_resource::url;
 use crate::wait;
 
-/// Least size of a disk in bytes. Who asks for less has forgotten the unit.
-const LEAST_DISK: u64 = 1 << 20;
+/// Minimum size of a disk in bytes. A smaller size usually means that the unit is missing.
+const MIN_DISK_SIZE: u64 = 1 << 20;
 
 /// Creates a volume in `pool`. This member is its owner.
 pub async fn post(call: Call, place: Place, pool: Pool, body: Post) -> Outcome {
@@ -47,25 +47,26 @@ async fn empty(call: Call, pool: &Pool, body: Post) -> Outcome {
     };
     let has_own_size = SIZE.text(&body.config).is_some_and(|size| !size.is_empty());
     let config = config::new(&call.view, pool, content, body.config)?;
-    let volume = record(&call, (&pool.name, &body.name), (content, Origin::Empty), config)?;
+    let volume = record(&call, &pool.name, &body.name, content, Origin::Empty, config)?;
     let mut volume = CustomVolume { description: body.description, ..volume };
     if !has_own_size && edit::is_unenforced(&call, &volume) {
-        // The pool's default is then for disks alone.
+        // The pool cannot limit files here, so its default size applies only to block volumes.
         volume.config.remove(SIZE.name());
     }
     edit::check_enforced(&call, &volume)?;
-    if let Some(size) = volume.size().filter(|size| content == Content::Block && *size < LEAST_DISK) {
+    if let Some(size) = volume.size().filter(|size| content == Content::Block && *size < MIN_DISK_SIZE) {
         let why = format!("is only {size} bytes, too small for a disk: add a unit, as in size=20GiB");
         return Err(Error::invalid("config.size", why));
     }
-    let on_fuse = (content == Content::Block).then(|| root_disk::on_fuse(&call.view, &pool.name, pool.kind)).flatten();
+    let on_fuse =
+        (content == Content::Block).then(|| root_disk::zfs_fuse_warning(&call.view, &pool.name, pool.kind)).flatten();
     let id = volume.id;
     let url = url(&volume);
     let project = volume.project.clone();
     let create = VolumeCommand::Create { volume: Box::new(volume), snapshots: Vec::new() };
     call.propose(Command::Volume(create)).await?;
     let tasks = call.tasks.clone();
-    to_the_end(&call, async move { wait::volume::made(&tasks, id, None).await }).await?;
-    call.happened("storage-volume-created", url, Some(&project));
+    run_to_completion(&call, async move { wait::volume::made(&tasks, id, None).await }).await?;
+    call.publish_event("storage-volume-created", url, Some(&project));
     outcome::warned(outcome::done(), on_fuse)
 }

@@ -20,7 +20,7 @@ use crate::volume_resource::url;
 use crate::{spec, wait};
 
 /// How long the response to a deletion waits until the space is free again. The name is free at once.
-const REMOVAL: Duration = Duration::from_secs(30);
+const REMOVAL_TIMEOUT: Duration = Duration::from_secs(30);
 
 pub async fn put(call: Call, place: Place, body: Put) -> Outcome {
     change(call, &place, body, true).await
@@ -30,14 +30,14 @@ pub async fn patch(call: Call, place: Place, body: Put) -> Outcome {
     change(call, &place, body, false).await
 }
 
-/// Only the owner knows how full the volume is, and which limits its pool supports. While it is offline, any member
-/// accepts the change.
+/// Updates a volume on its owner, which alone knows how full the volume is and which limits its pool supports. While
+/// the owner is offline, any member accepts the change.
 async fn change(mut call: Call, place: &Place, body: Put, replaces: bool) -> Outcome {
     if let Kind::Root(kind) = place.kind()?
         && body.restore.as_deref().is_none_or(str::is_empty)
     {
         let instance = find::owner(&call, place, kind)?;
-        // The command names no generation, so one member merges all changes.
+        // The command has no expected generation, so all changes are merged on one member.
         if let Some((owner, _)) = instance.placement.owner().filter(|(owner, _)| call.view.online(*owner)) {
             call.on(owner)?;
         }
@@ -65,17 +65,17 @@ async fn change(mut call: Call, place: &Place, body: Put, replaces: bool) -> Out
         check_enforced(&call, &changed)?;
     }
     if is_resized || counts_more {
-        has_space(&call, &changed).await?;
+        check_content_fits(&call, &changed).await?;
     }
-    can_reserve(&call, &volume, &changed).await?;
+    check_reservation(&call, &volume, &changed).await?;
     let update = VolumeCommand::Update {
         id: volume.id,
-        expect: call.bound_to(volume.generation),
+        expect: call.expected_generation(volume.generation),
         description: changed.description,
         config: changed.config,
     };
     call.propose(Command::Volume(update)).await?;
-    call.happened("storage-volume-updated", url(&volume), Some(&volume.project));
+    call.publish_event("storage-volume-updated", url(&volume), Some(&volume.project));
     outcome::warned(outcome::done(), kept_size)
 }
 
@@ -83,12 +83,15 @@ async fn change(mut call: Call, place: &Place, body: Put, replaces: bool) -> Out
 fn keep_size(present: &CustomVolume, wanted: &mut CustomVolume) -> Option<String> {
     let is_unset = SIZE.of(&wanted.config).is_none_or(|size| size == 0);
     let would_grow = present.content == Content::Block && is_unset && wanted.size() > present.size();
-    let size = SIZE.text(&present.config).filter(|_| would_grow)?;
+    if !would_grow {
+        return None;
+    }
+    let size = SIZE.text(&present.config)?;
     wanted.config.insert(SIZE.to_string(), size.to_owned());
     Some(format!("storage volume {} keeps its size of {size}: a disk always has one", present.name))
 }
 
-/// Whether nothing keeps the files of a volume of this member within its size.
+/// Whether a file system volume on this member has a size that its pool cannot enforce.
 pub(super) fn is_unenforced(call: &Call, volume: &CustomVolume) -> bool {
     let has_limit = volume.content == Content::Files && volume.size().is_some();
     has_limit && volume.owner == call.me() && !call.ports.volumes.limits_files(&volume.pool)
@@ -107,8 +110,8 @@ pub(super) fn check_enforced(call: &Call, volume: &CustomVolume) -> Result<(), E
     Err(Error::invalid(format!("config.{SIZE}"), why))
 }
 
-/// Returns a warning for a copy or a restored volume that has brought such a size along.
-pub(crate) fn unlimited(call: &Call, volume: &CustomVolume) -> Option<String> {
+/// Returns a warning if a copied or restored volume has a size that cannot be enforced.
+pub(crate) fn unenforced_size_warning(call: &Call, volume: &CustomVolume) -> Option<String> {
     let CustomVolume { name, pool, .. } = volume;
     is_unenforced(call, volume).then(|| {
         format!("the size of storage volume {name} is not enforced: pool {pool} cannot limit files on this member")
@@ -116,9 +119,12 @@ pub(crate) fn unlimited(call: &Call, volume: &CustomVolume) -> Option<String> {
 }
 
 /// Refuses a limit that the files of a volume exceed already.
-async fn has_space(call: &Call, wanted: &CustomVolume) -> Result<(), Error> {
+async fn check_content_fits(call: &Call, wanted: &CustomVolume) -> Result<(), Error> {
     let volumes = &call.ports.volumes;
-    let Some(size) = wanted.size().filter(|_| wanted.content == Content::Files && wanted.owner == call.me()) else {
+    if wanted.content != Content::Files || wanted.owner != call.me() {
+        return Ok(());
+    }
+    let Some(size) = wanted.size() else {
         return Ok(());
     };
     if !volumes.limits_files(&wanted.pool) {
@@ -134,8 +140,9 @@ async fn has_space(call: &Call, wanted: &CustomVolume) -> Result<(), Error> {
 }
 
 /// Refuses to reserve more space than the pool has.
-async fn can_reserve(call: &Call, present: &CustomVolume, wanted: &CustomVolume) -> Result<(), Error> {
-    let reserved = |volume: &CustomVolume| volume.size().filter(|_| ZFS_RESERVE_SPACE.of(&volume.config)).unwrap_or(0);
+async fn check_reservation(call: &Call, present: &CustomVolume, wanted: &CustomVolume) -> Result<(), Error> {
+    let reserved =
+        |volume: &CustomVolume| if ZFS_RESERVE_SPACE.of(&volume.config) { volume.size().unwrap_or(0) } else { 0 };
     let on_zfs = call.view.pools.get(&wanted.pool).is_some_and(|pool| pool.kind == PoolKind::Zfs);
     if !on_zfs || wanted.owner != call.me() || reserved(wanted) <= reserved(present) {
         return Ok(());
@@ -154,7 +161,7 @@ async fn can_reserve(call: &Call, present: &CustomVolume, wanted: &CustomVolume)
 /// Gives a volume the content of one of its snapshots. The response follows once that is done. All snapshots stay.
 async fn restore(call: &Call, volume: &CustomVolume, name: &str) -> Outcome {
     let short = name.strip_prefix(&format!("{}/", volume.name)).unwrap_or(name);
-    let wanted = find::existing(call, volume, short)?;
+    let wanted = find::snapshot_named(call, volume, short)?;
     refuse(wait::lost_owner(&call.view, volume.id))?;
     let begin = VolumeCommand::Begin {
         id: volume.id,
@@ -164,14 +171,14 @@ async fn restore(call: &Call, volume: &CustomVolume, name: &str) -> Outcome {
     };
     let job = begin_work(call, volume, begin).await?;
     wait::job::ended(&call.tasks, volume.id, job).await?;
-    call.happened("storage-volume-restored", url(volume), Some(&volume.project));
+    call.publish_event("storage-volume-restored", url(volume), Some(&volume.project));
     outcome::done()
 }
 
 /// Proposes work on the content of a volume, and returns its number.
 pub(crate) async fn begin_work(call: &Call, volume: &CustomVolume, begin: VolumeCommand) -> Result<u64, Error> {
     call.propose(Command::Volume(begin)).await?;
-    // The proposal is already applied here. It may have ended by now, and other work have begun.
+    // The proposal is already applied here. The job may have ended by now, and another one may have begun.
     Ok(call.latest().volumes.get(&volume.id).map_or(0, |volume| volume.job.number))
 }
 
@@ -181,20 +188,22 @@ pub async fn delete(call: Call, place: Place) -> Outcome {
     }
     let volume = find::custom(&call, &place)?;
     refuse(wait::lost_owner(&call.view, volume.id))?;
-    released(&call, &volume).await?;
+    check_released(&call, &volume).await?;
     incomplete_copies::check_deletion(&call, volume.id).await?;
     call.propose(Command::Volume(VolumeCommand::Delete { id: volume.id }))
         .await
         .map_err(|error| with_users(&call, volume.id, error))?;
-    // Its owner removes it in any case.
-    let _ = timeout(REMOVAL, wait::volume::gone(&call.tasks, volume.id)).await;
-    call.happened("storage-volume-deleted", url(&volume), Some(&volume.project));
+    // The owner removes the volume even if this wait times out.
+    let _ = timeout(REMOVAL_TIMEOUT, wait::volume::gone(&call.tasks, volume.id)).await;
+    call.publish_event("storage-volume-deleted", url(&volume), Some(&volume.project));
     outcome::done()
 }
 
-/// Refuses a detached volume that a running VM still writes to. Only its owner knows that; apply refuses attached ones.
-async fn released(call: &Call, volume: &CustomVolume) -> Result<(), Error> {
-    let has_vms = call.view.living_on(volume.owner).any(|one| one.spec.kind == instance::Kind::VirtualMachine);
+/// Refuses to delete a detached volume that a running VM still writes to, which only its owner knows. The state machine
+/// refuses attached volumes.
+async fn check_released(call: &Call, volume: &CustomVolume) -> Result<(), Error> {
+    let has_vms =
+        call.view.undeleted_instances_on(volume.owner).any(|one| one.spec.kind == instance::Kind::VirtualMachine);
     if !has_vms || call.view.instances_with(volume).next().is_some() {
         return Ok(());
     }
@@ -202,30 +211,30 @@ async fn released(call: &Call, volume: &CustomVolume) -> Result<(), Error> {
     call.ports.volumes.unreleased(volume.id).await.map_or(Ok(()), |why| Err(Error::Refused(why)))
 }
 
-/// Adds the users of a volume to the refusal of its deletion. Apply cannot name them: it does not know which projects the
-/// caller may see.
+/// Adds the users of a volume to the refusal of its deletion. The state machine cannot name them, because it does not
+/// know which projects the caller may see.
 fn with_users(call: &Call, id: VolumeId, error: Error) -> Error {
     let Error::Refused(why) = &error else { return error };
     let name = |url: &String| {
         let named = url.replace("/1.0/instances/", "instance ").replace("/1.0/profiles/", "profile ");
         named.replace("?project=", " of project ")
     };
-    let users: Vec<String> = call.seen(call.latest().volume_users(id)).iter().map(name).collect();
+    let users: Vec<String> = call.visible_urls(call.latest().volume_users(id)).iter().map(name).collect();
     if users.is_empty() { error } else { Error::Refused(format!("{why}: detach it from {}", users.join(", "))) }
 }
 
 /// Waits until the deleted volumes of a pool are gone, except on offline members. Until then, the pool is in use.
-pub(crate) async fn all_removed(call: &Call, pool: &PoolName) {
+pub(crate) async fn wait_for_removals(call: &Call, pool: &PoolName) {
     let view = call.latest();
     let deleted = view.volumes.values().filter(|volume| volume.pool == *pool && !volume.holds_name());
     let deleted: Vec<VolumeId> = deleted.map(|volume| volume.id).collect();
     let gone = async {
         for id in deleted {
-            // If it stays, so does the pool, and the response says why.
+            // If the volume remains, the pool's deletion is refused with the reason.
             let _ = wait::volume::gone(&call.tasks, id).await;
         }
     };
-    let _ = timeout(REMOVAL, gone).await;
+    let _ = timeout(REMOVAL_TIMEOUT, gone).await;
 }
 
 /// Removes an unpacked image from a member's part of the pool. The image itself stays.

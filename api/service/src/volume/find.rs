@@ -36,8 +36,8 @@ pub(crate) fn custom_on(call: &Call, place: &Place, member: Option<&str>) -> Res
     Ok(volume.clone())
 }
 
-/// Returns the volume of that name on `member`, or on any member if only one has it. What is still being moved is where it
-/// was.
+/// Returns the volume of that name on `member`, or on any member if only one has it. A volume that is being moved is
+/// found at its source.
 ///
 /// # Errors
 /// There is none of that name, or several members have one.
@@ -52,7 +52,7 @@ pub(crate) fn named<'a>(
     let valid = VolumeName::new(name).map_err(|_| missing())?;
     let owner = |volume: &CustomVolume| view.members.get(&volume.owner).map_or("", |member| member.name.as_str());
     let all = view.volumes_named(pool, project, &valid);
-    let member = member.filter(|_| !view.is_shared_pool(pool));
+    let member = if view.is_shared_pool(pool) { None } else { member };
     let mut found: Vec<&CustomVolume> =
         all.filter(|volume| member.is_none_or(|member| owner(volume) == member)).collect();
     if found.iter().any(|volume| !volume.is_successor()) {
@@ -69,12 +69,12 @@ pub(crate) fn named<'a>(
     }
 }
 
-/// Returns the volume if this member owns it, or if its owner is offline: see [`here`].
+/// Returns the volume if this member owns it, or if its owner is offline: see [`check_local`].
 ///
 /// # Errors
 /// Same as [`custom`]; or the volume is [`Error::Elsewhere`].
 pub async fn local(call: &mut Call, place: &Place) -> Result<CustomVolume, Error> {
-    // It, or another one of its name, may just have been created or deleted through another member.
+    // The volume, or another one with its name, may just have been created or deleted through another member.
     if custom(call, place).is_err() {
         call.confirm().await?;
     }
@@ -85,14 +85,14 @@ pub async fn local(call: &mut Call, place: &Place) -> Result<CustomVolume, Error
 /// Returns the volume if this member has it, and the request may access its files.
 pub async fn with_files(call: &mut Call, place: &Place) -> Result<CustomVolume, Error> {
     let volume = local(call, place).await?;
-    here(call, &volume)?;
+    check_local(call, &volume)?;
     if volume.stage != Stage::Ready {
         return Err(Error::Conflict(format!("storage volume {} is not there yet", volume.name)));
     }
-    match call.view.volume_fixed(&volume).filter(|_| call.parameters.writes) {
-        // What is written now would be lost.
-        Some(why) => Err(Error::Conflict(format!("storage volume {} {why}", volume.name))),
-        None => Ok(volume),
+    match call.view.volume_change_blocker(&volume) {
+        // A write at this time would be lost.
+        Some(why) if call.parameters.writes => Err(Error::Conflict(format!("storage volume {} {why}", volume.name))),
+        Some(_) | None => Ok(volume),
     }
 }
 
@@ -100,7 +100,7 @@ pub async fn with_files(call: &mut Call, place: &Place) -> Result<CustomVolume, 
 ///
 /// # Errors
 /// Its owner is offline.
-pub fn here(call: &Call, volume: &CustomVolume) -> Result<(), Error> {
+pub fn check_local(call: &Call, volume: &CustomVolume) -> Result<(), Error> {
     let away = || Error::Unavailable(format!("storage volume {} is on another member", volume.name));
     if volume.owner == call.me() {
         Ok(())
@@ -124,10 +124,7 @@ pub fn owner(call: &Call, place: &Place, kind: instance::Kind) -> Result<Instanc
 }
 
 /// Finds a snapshot by name.
-///
-/// # Errors
-/// The volume has no snapshot of that name.
-pub fn existing(call: &Call, volume: &CustomVolume, name: &str) -> Result<Snapshot<VolumeSpec>, Error> {
+pub fn snapshot_named(call: &Call, volume: &CustomVolume, name: &str) -> Result<Snapshot<VolumeSpec>, Error> {
     let mut all = call.view.snapshots_of_volume(volume.id).filter(|snapshot| snapshot.is_ready());
     let found = all.find(|snapshot| snapshot.name.as_str() == name);
     let missing = || Error::NotFound(format!("Snapshot {name:?} of storage volume {:?}", volume.name.as_str()));

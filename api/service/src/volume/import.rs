@@ -13,7 +13,7 @@ use basalt_types::backup_file::Index;
 use super::{config, edit, record};
 use crate::backup::progress::Arrived;
 use crate::backup::restore::{Record, Restore};
-use crate::backup::{moment, reported};
+use crate::backup::{omission_warnings, parse_time_or_never};
 use crate::call::Call;
 use crate::error::Error;
 use crate::migration::snapshot_name;
@@ -25,12 +25,12 @@ pub(crate) type Records = (CustomVolume, Vec<Snapshot<VolumeSpec>>, Vec<String>)
 
 pub async fn restore(call: Call, pool: &Pool, name: String, file: Box<dyn BackupFile>, arrived: Arrived) -> Outcome {
     // As in Incus, whoever names the member may add a volume with the name of one on another member.
-    let (restore, warnings) = checked(&call, pool, &name, file, call.target().is_some())?;
+    let (restore, warnings) = plan_restore(&call, pool, &name, file, call.target().is_some())?;
     outcome::warned(restore.upload(call, arrived).await, warnings)
 }
 
-/// Checks what a backup becomes here. Returns warnings with it: what was left out, and what will have no effect.
-pub(crate) fn checked(
+/// Validates the restore of a backup as a new volume. Also returns warnings about omitted and ineffective settings.
+pub(crate) fn plan_restore(
     call: &Call,
     pool: &Pool,
     name: &str,
@@ -39,14 +39,14 @@ pub(crate) fn checked(
 ) -> Result<(Restore, Vec<String>), Error> {
     let (volume, snapshots, mut warnings) = record(call, pool, name, file.index())?;
     if !may_share_name {
-        free_name(&call.view, &volume)?;
+        check_name_free(&call.view, &volume)?;
     }
-    warnings.extend(edit::unlimited(call, &volume));
+    warnings.extend(edit::unenforced_size_warning(call, &volume));
     Ok((Restore { record: Record::Volume(Box::new(volume), snapshots), file }, warnings))
 }
 
 /// Refuses a name that a volume has on any member. Devices could mean either of the two.
-fn free_name(view: &StateView, volume: &CustomVolume) -> Result<(), Error> {
+fn check_name_free(view: &StateView, volume: &CustomVolume) -> Result<(), Error> {
     let Some(other) = view.volumes_named(&volume.pool, &volume.project, &volume.name).next() else { return Ok(()) };
     let member = view.members.get(&other.owner).map_or("another member", |member| member.name.as_str());
     Err(Error::Conflict(format!(
@@ -59,7 +59,7 @@ fn free_name(view: &StateView, volume: &CustomVolume) -> Result<(), Error> {
 /// Returns the records of the volume and its snapshots, and what was left out.
 pub(crate) fn record(call: &Call, pool: &Pool, name: &str, index: &Index) -> Result<Records, Error> {
     index.bounded().map_err(|why| Error::invalid("snapshots", format!("the index {why}")))?;
-    let found = index.config.volume.as_ref().filter(|_| index.config.container.is_none());
+    let found = if index.config.container.is_none() { index.config.volume.as_ref() } else { None };
     let Some(found) = found else {
         let why = "Backup file is missing required information: it contains an instance, not a storage volume. Import it \
              with `basalt import FILE`";
@@ -72,7 +72,7 @@ pub(crate) fn record(call: &Call, pool: &Pool, name: &str, index: &Index) -> Res
         other => return Err(Error::invalid("content_type", format!("{other:?} is not one of filesystem, block, iso"))),
     };
     let mut left_out = Vec::new();
-    let mut own = accepted(&call.view, &found.config, &mut left_out);
+    let mut own = accepted_keys(&call.view, &found.config, &mut left_out);
     if content == Content::Block {
         // The default of the pool may be smaller than that of the other server.
         own.entry(volume::SIZE.to_string()).or_insert_with(|| DISK_SIZE.to_string());
@@ -80,13 +80,13 @@ pub(crate) fn record(call: &Call, pool: &Pool, name: &str, index: &Index) -> Res
     let old_name = if found.name.is_empty() { &index.name } else { &found.name };
     let name = if name.is_empty() { old_name.as_str() } else { name };
     let config = config::new(&call.view, pool, content, own)?;
-    let made = record::record(call, (&pool.name, name), (content, Origin::External), config)?;
+    let made = record::record(call, &pool.name, name, content, Origin::External, config)?;
     let volume = CustomVolume { description: found.description.clone(), ..made };
     let now = clock::now();
     let mut snapshots = Vec::new();
     for old in &index.snapshots {
         let known = index.config.volume_snapshots.iter().find(|snapshot| snapshot.name == *old);
-        let created_at = known.map_or(now, |known| moment(&known.created_at));
+        let created_at = known.map_or(now, |known| parse_time_or_never(&known.created_at));
         let expires_at = known.and_then(|known| known.expires_at.as_deref());
         snapshots.push(Snapshot {
             id: SnapshotId(uuid::Uuid::now_v7()),
@@ -94,19 +94,19 @@ pub(crate) fn record(call: &Call, pool: &Pool, name: &str, index: &Index) -> Res
             name: snapshot_name(old)?,
             spec: VolumeSpec {
                 description: known.map(|known| known.description.clone()).unwrap_or_default(),
-                config: accepted(&call.view, known.map_or(&found.config, |known| &known.config), &mut left_out),
+                config: accepted_keys(&call.view, known.map_or(&found.config, |known| &known.config), &mut left_out),
             },
             created_at: if created_at == Timestamp::NEVER { now } else { created_at },
-            expires_at: expires_at.map_or(Timestamp::NEVER, moment),
+            expires_at: expires_at.map_or(Timestamp::NEVER, parse_time_or_never),
             stage: snapshot::Stage::Receiving,
             size: 0,
         });
     }
-    Ok((volume, snapshots, reported(left_out)))
+    Ok((volume, snapshots, omission_warnings(left_out)))
 }
 
 /// Keeps the keys that all members accept.
-fn accepted(view: &StateView, foreign: &basalt_types::Map, left_out: &mut Vec<String>) -> basalt_types::Map {
+fn accepted_keys(view: &StateView, foreign: &basalt_types::Map, left_out: &mut Vec<String>) -> basalt_types::Map {
     let mut config = foreign.clone();
     config.retain(|key, value| !value.is_empty() && keys::instance::VOLATILE.rest(key).is_none());
     config.retain(|key, value| {

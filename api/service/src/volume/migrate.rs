@@ -18,14 +18,14 @@ use crate::outcome::Outcome;
 use crate::volume_resource::operation;
 use request::ReceiveRequest;
 
-/// Sends a volume to `target`, or to whoever connects: as it is now and with its snapshots unless it goes `alone`, or as it
-/// was when the snapshot in the path was taken.
+/// Sends a volume to `target`, or to the server that connects. Sends the snapshot in the path if there is one, or else
+/// the current state, with its snapshots unless `alone` is set.
 pub(crate) async fn send(mut call: Call, place: &Place, target: Option<Target>, alone: bool) -> Outcome {
     let volume = find::local(&mut call, place).await?;
-    find::here(&call, &volume)?;
+    find::check_local(&call, &volume)?;
     let point = match place.snapshot.as_str() {
         "" => None,
-        name => Some(find::existing(&call, &volume, name)?),
+        name => Some(find::snapshot_named(&call, &volume, name)?),
     };
     let (description, config) = match &point {
         Some(point) => (point.spec.description.clone(), point.spec.config.clone()),
@@ -55,7 +55,7 @@ fn payload_kind(content: Content) -> PayloadKind {
     }
 }
 
-/// Makes a volume of one that another server sends, or brings an earlier copy up to date.
+/// Receives a volume from another server, or refreshes an earlier copy.
 pub(crate) async fn receive(call: Call, pool: &Pool, mut body: Post) -> Outcome {
     let old = if body.source.refresh { old(&call, pool, &body.name)? } else { None };
     if let Some(old) = old.as_ref().filter(|old| old.owner != call.me()) {

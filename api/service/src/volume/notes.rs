@@ -16,7 +16,7 @@ use crate::outcome::{self, Outcome};
 use crate::{etag, spec};
 
 /// Largest stored size in bytes. Each snapshot of the instance has a copy.
-const LARGEST: usize = 64 << 10;
+const MAX_BYTES: usize = 64 << 10;
 
 /// Returns the description and the configuration of the root volume of an instance.
 pub fn of(instance: &Instance) -> (String, Map) {
@@ -43,13 +43,13 @@ pub(super) async fn change(mut call: Call, instance: &Instance, body: Put, repla
     }
     let is_empty = description.is_empty() && config.is_empty();
     let text = serde_json::json!([description, config]).to_string();
-    if text.len() > LARGEST {
-        return Err(Error::invalid("config", format!("must be at most {LARGEST} bytes, with the description")));
+    if text.len() > MAX_BYTES {
+        return Err(Error::invalid("config", format!("must be at most {MAX_BYTES} bytes, with the description")));
     }
     let unplaced = || Error::Refused("the instance is not on a member yet".into());
     let (_, epoch) = instance.placement.owner().ok_or_else(unplaced)?;
     let set = [(VOLATILE_VOLUME_NOTES.to_string(), (!is_empty).then_some(text))].into();
     call.propose(Command::Instance(InstanceCommand::SetVolatile { id: instance.id, epoch, set })).await?;
-    call.happened_to("instance-updated", instance);
+    call.publish_instance_event("instance-updated", instance);
     outcome::done()
 }

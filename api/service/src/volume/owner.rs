@@ -14,38 +14,36 @@ use crate::error::Error;
 /// The project may not use the member in `target=`, or none that is online.
 pub fn elsewhere(call: &Call) -> Result<Option<NodeId>, Error> {
     if call.who.from_member {
-        // It has chosen this one.
+        // The member that forwarded the request has already chosen this one.
         return Ok(None);
     }
     let target = call.other_target()?;
     if call.target().is_some() {
-        permitted(call, target.unwrap_or_else(|| call.me()))?;
+        check_permitted(call, target.unwrap_or_else(|| call.me()))?;
         return Ok(target);
     }
-    if is_open(call, call.me()) {
+    if may_use_member(call, call.me()) {
         return Ok(None);
     }
-    let mut others = call.view.members.keys().copied().filter(|node| call.view.online(*node) && is_open(call, *node));
+    let mut others =
+        call.view.members.keys().copied().filter(|node| call.view.online(*node) && may_use_member(call, *node));
     let nobody = || Error::Refused(format!("{RESTRICTED_CLUSTER_GROUPS}: no member of these groups is online"));
     others.next().map(Some).ok_or_else(nobody)
 }
 
 /// Checks that the caller may choose this member. As for instances, callers with full access may choose any.
-///
-/// # Errors
-/// The project may not use it.
-pub(crate) fn permitted(call: &Call, owner: NodeId) -> Result<(), Error> {
-    if call.who.full() {
+pub(crate) fn check_permitted(call: &Call, owner: NodeId) -> Result<(), Error> {
+    if call.who.has_full_access() {
         return Ok(());
     }
-    if !is_open(call, owner) {
+    if !may_use_member(call, owner) {
         return Err(Error::restricted(RESTRICTED_CLUSTER_GROUPS.name(), "the project may not use this member"));
     }
     let view = &call.view;
     let project = call.project()?;
     let key = &RESTRICTED_CLUSTER_TARGET;
     // Without this exception, a tenant could not add a volume to an instance that the scheduler has placed.
-    let has_instance = view.living_on(owner).any(|instance| instance.project == project);
+    let has_instance = view.undeleted_instances_on(owner).any(|instance| instance.project == project);
     if !has_instance && view.projects.get(&project).is_some_and(|found| restriction::blocks(found, key)) {
         let why = "the project may not choose this member: omit the target, or name the member of one of its instances";
         return Err(Error::restricted(key.name(), why));
@@ -54,6 +52,6 @@ pub(crate) fn permitted(call: &Call, owner: NodeId) -> Result<(), Error> {
 }
 
 /// Whether the project of the request may use a member.
-fn is_open(call: &Call, node: NodeId) -> bool {
+fn may_use_member(call: &Call, node: NodeId) -> bool {
     call.project().ok().is_none_or(|project| call.view.may_be_on(&project, node))
 }

@@ -14,12 +14,14 @@ use crate::error::Error;
 /// The name is not valid, or the project may have no volumes.
 pub(crate) fn record(
     call: &Call,
-    (pool, name): (&PoolName, &str),
-    (content, origin): (Content, Origin),
+    pool: &PoolName,
+    name: &str,
+    content: Content,
+    origin: Origin,
     config: Config,
 ) -> Result<CustomVolume, Error> {
     Ok(CustomVolume {
-        // Its beginning is the time, so volumes are listed in the order of their creation.
+        // A version 7 UUID starts with the time, so volumes are listed in the order of their creation.
         id: VolumeId(uuid::Uuid::now_v7()),
         pool: pool.clone(),
         project: call.volume_project()?,

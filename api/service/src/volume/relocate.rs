@@ -20,7 +20,7 @@ pub async fn post(call: Call, place: Place, body: Change) -> Outcome {
         return migrate::send(call, &place, body.target, body.volume_only).await;
     }
     let volume = match to {
-        // The volumes of a lone server are on "none".
+        // A single server reports the location of its volumes as "none".
         Some(_) => find::custom_on(&call, &place, location(&body).filter(|member| *member != "none"))?,
         None => find::custom(&call, &place)?,
     };
@@ -64,7 +64,7 @@ fn destination(call: &Call, body: &Change) -> Result<Option<NodeId>, Error> {
         return Ok(None);
     }
     let owner = call.other_target()?.unwrap_or_else(|| call.me());
-    owner::permitted(call, owner)?;
+    owner::check_permitted(call, owner)?;
     if call.view.online(owner) {
         Ok(Some(owner))
     } else {
@@ -75,16 +75,16 @@ fn destination(call: &Call, body: &Change) -> Result<Option<NodeId>, Error> {
 async fn rename(call: &Call, volume: CustomVolume, name: VolumeName) -> Outcome {
     call.propose(Command::Volume(VolumeCommand::Rename { id: volume.id, name: name.clone() })).await?;
     let url = url(&CustomVolume { name, ..volume.clone() });
-    call.happened("storage-volume-renamed", url.clone(), Some(&volume.project));
+    call.publish_event("storage-volume-renamed", url.clone(), Some(&volume.project));
     outcome::created(&url)
 }
 
-/// Makes a copy that takes the place of the volume once it is complete. All snapshots come along, as with stock servers.
+/// Makes a copy that takes the place of the volume once it is complete. All snapshots come along, as in LXD and Incus.
 /// Nobody can write to the volume meanwhile.
 async fn relocate(call: Call, volume: CustomVolume, moved: CustomVolume) -> Outcome {
     refuse(wait::lost_owner(&call.view, volume.id))?;
     let id = VolumeId(uuid::Uuid::now_v7());
-    let (copy, snapshots) = copy::plan(volume.id, None, copy::copied(&call.view, &volume, id));
+    let (copy, snapshots) = copy::plan(volume.id, None, copy::copied_snapshots(&call.view, &volume, id));
     let moved = CustomVolume {
         id,
         epoch: Epoch(1),
@@ -101,7 +101,7 @@ async fn relocate(call: Call, volume: CustomVolume, moved: CustomVolume) -> Outc
     call.propose(Command::Volume(VolumeCommand::Create { volume: Box::new(moved), snapshots })).await?;
     call.start(new, |call, handle| async move {
         wait::volume::made(&call.tasks, id, &handle).await?;
-        call.happened("storage-volume-renamed", url, Some(&project));
+        call.publish_event("storage-volume-renamed", url, Some(&project));
         Ok(Map::new())
     })
 }

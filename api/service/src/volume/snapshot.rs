@@ -8,7 +8,7 @@ use basalt_port::clock;
 use basalt_types::volume as wire;
 use serde_json::Map;
 
-use super::find::{self, existing};
+use super::find::{self, snapshot_named};
 use super::{Kind, Place, migrate};
 use crate::call::Call;
 use crate::error::{Error, refuse};
@@ -28,11 +28,11 @@ fn operation_of(call: &Call, description: &'static str, volume: &CustomVolume, n
     new
 }
 
-fn happened(call: &Call, action: &str, volume: &CustomVolume, name: &SnapshotName) {
-    call.happened(action, snapshot_url(volume, name), Some(&volume.project));
+fn publish_snapshot_event(call: &Call, action: &str, volume: &CustomVolume, name: &SnapshotName) {
+    call.publish_event(action, snapshot_url(volume, name), Some(&volume.project));
 }
 
-/// Converts a snapshot for an answer about it alone. The time is never absent there.
+/// Converts a snapshot for a response about that snapshot alone, in which `expires_at` is always present.
 pub fn shown(volume: &CustomVolume, snapshot: &Snapshot<VolumeSpec>) -> wire::Snapshot {
     wire::Snapshot {
         name: snapshot.name.to_string(),
@@ -63,7 +63,7 @@ pub async fn get(call: Call, place: Place) -> Shown<wire::Snapshot> {
         return outcome::shown(of_root(found));
     }
     let volume = find::custom(&call, &place)?;
-    let found = existing(&call, &volume, &place.snapshot)?;
+    let found = snapshot_named(&call, &volume, &place.snapshot)?;
     outcome::tagged(shown(&volume, &found), &tag(&found))
 }
 
@@ -81,12 +81,18 @@ pub async fn create(call: Call, place: Place, body: wire::SnapshotPost) -> Outco
         let snapshot = Snapshot { id, volume, name, created_at: at, expires_at, stage, size: 0, spec };
         Command::Volume(VolumeCommand::AddSnapshot(Box::new(snapshot)))
     };
-    let given = (body.name.as_str(), body.expires_at.as_deref());
-    let taken = new_snapshot::propose(&call, Volume::custom(&call.view, &volume), given, command).await?;
+    let taken = new_snapshot::propose(
+        &call,
+        Volume::custom(&call.view, &volume),
+        &body.name,
+        body.expires_at.as_deref(),
+        command,
+    )
+    .await?;
     let new = operation_of(&call, "Creating storage volume snapshot", &volume, &taken.name);
     call.start(new, |call, _| async move {
         wait::snapshot::taken(&call.tasks, volume.id, taken.id).await?;
-        happened(&call, "storage-volume-snapshot-created", &volume, &taken.name);
+        publish_snapshot_event(&call, "storage-volume-snapshot-created", &volume, &taken.name);
         Ok(Map::new())
     })
 }
@@ -105,7 +111,7 @@ pub async fn patch(call: Call, place: Place, body: wire::SnapshotPut) -> Outcome
 
 async fn update(call: Call, place: &Place, body: wire::SnapshotPut) -> Outcome {
     let volume = find::custom(&call, place)?;
-    let found = existing(&call, &volume, &place.snapshot)?;
+    let found = snapshot_named(&call, &volume, &place.snapshot)?;
     call.check_tag(|| tag(&found))?;
     let expires_at = body.expires_at.map(|text| clock::parse(&text).map_err(|e| Error::invalid("expires_at", e)));
     let update = VolumeCommand::UpdateSnapshot {
@@ -116,7 +122,7 @@ async fn update(call: Call, place: &Place, body: wire::SnapshotPut) -> Outcome {
         expires_at: expires_at.transpose()?.unwrap_or(found.expires_at),
     };
     call.propose(Command::Volume(update)).await?;
-    happened(&call, "storage-volume-snapshot-updated", &volume, &found.name);
+    publish_snapshot_event(&call, "storage-volume-snapshot-updated", &volume, &found.name);
     outcome::done()
 }
 
@@ -126,7 +132,7 @@ pub async fn rename(call: Call, place: Place, body: wire::SnapshotChange) -> Out
         return migrate::send(call, &place, body.target, true).await;
     }
     let volume = find::custom(&call, &place)?;
-    let found = existing(&call, &volume, &place.snapshot)?;
+    let found = snapshot_named(&call, &volume, &place.snapshot)?;
     let name = SnapshotName::new(body.name).map_err(|e| Error::invalid("name", e))?;
     let rename = VolumeCommand::UpdateSnapshot {
         volume: volume.id,
@@ -136,21 +142,21 @@ pub async fn rename(call: Call, place: Place, body: wire::SnapshotChange) -> Out
         expires_at: found.expires_at,
     };
     call.propose(Command::Volume(rename)).await?;
-    happened(&call, "storage-volume-snapshot-renamed", &volume, &name);
+    publish_snapshot_event(&call, "storage-volume-snapshot-renamed", &volume, &name);
     let new = operation_of(&call, "Renaming storage volume snapshot", &volume, &name);
     call.finished(new)
 }
 
 pub async fn delete(call: Call, place: Place) -> Outcome {
     let volume = find::custom(&call, &place)?;
-    let found = existing(&call, &volume, &place.snapshot)?;
+    let found = snapshot_named(&call, &volume, &place.snapshot)?;
     refuse(wait::lost_owner(&call.view, volume.id))?;
     let delete = VolumeCommand::DeleteSnapshot { volume: volume.id, id: found.id };
     call.propose(Command::Volume(delete)).await?;
     let new = operation_of(&call, "Deleting storage volume snapshot", &volume, &found.name);
     call.start(new, |call, _| async move {
         wait::snapshot::gone(&call.tasks, volume.id, found.id).await?;
-        happened(&call, "storage-volume-snapshot-deleted", &volume, &found.name);
+        publish_snapshot_event(&call, "storage-volume-snapshot-deleted", &volume, &found.name);
         Ok(Map::new())
     })
 }

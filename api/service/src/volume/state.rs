@@ -21,7 +21,7 @@ struct Measured {
 }
 
 pub async fn get(mut call: Call, place: Place) -> Shown<wire::State> {
-    // It, or another one of its name, may just have been created or deleted through another member.
+    // The volume, or another one with its name, may just have been created or deleted through another member.
     if measured(&call, &place).is_err() {
         call.confirm().await?;
     }
@@ -30,17 +30,20 @@ pub async fn get(mut call: Call, place: Place) -> Shown<wire::State> {
         return Err(Error::Elsewhere(owner));
     }
     if volume.owner != Some(call.me()) {
-        // Clients show everything else that they know.
+        // The owner is unavailable. An empty state lets clients still show the rest of the volume.
         return outcome::shown(wire::State::default());
     }
     let volumes = &call.ports.volumes;
-    let limit = volume.size.filter(|_| !volume.files || volumes.limits_files(&volume.pool));
+    let limit = match volume.size {
+        Some(size) if !volume.files || volumes.limits_files(&volume.pool) => Some(size),
+        Some(_) | None => None,
+    };
     let usage = volumes.usage(volume.id).await?;
     let usage = usage.map(|usage| wire::Usage { used: usage.used, total: limit.or(usage.size).unwrap_or(0) });
     outcome::shown(wire::State { usage })
 }
 
-/// Returns what the path names; `None` for an image, which nobody measures.
+/// Returns the volume that the path names; `None` for an image, whose usage is not measured.
 fn measured(call: &Call, place: &Place) -> Result<Option<Measured>, Error> {
     Ok(match place.kind()? {
         Kind::Custom => {

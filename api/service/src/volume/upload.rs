@@ -11,15 +11,15 @@ use futures_util::{Stream, StreamExt};
 use serde_json::Map;
 
 use super::record;
-use crate::await_applied::to_the_end;
+use crate::await_applied::run_to_completion;
 use crate::call::Call;
 use crate::error::Error;
 use crate::outcome::Outcome;
 use crate::volume_resource::{operation, url};
 use crate::wait;
 
-/// Bytes of an image after which its project is checked again.
-const CHECK: u64 = 64 << 20;
+/// Number of received bytes after which the project's quota is checked again.
+const QUOTA_CHECK_BYTES: u64 = 64 << 20;
 
 /// Creates a volume from an ISO image of the `announced` length, which is 0 if it is unknown.
 pub async fn made<E>(
@@ -29,8 +29,7 @@ pub async fn made<E>(
     announced: u64,
     body: impl Stream<Item = Result<Bytes, E>> + Unpin,
 ) -> Outcome {
-    let origin = (Content::Iso, Origin::External);
-    let mut volume = record::record(&call, (&pool.name, name), origin, Default::default())?;
+    let mut volume = record::record(&call, &pool.name, name, Content::Iso, Origin::External, Default::default())?;
     let mut upload = call.ports.volumes.receive(&volume).await?;
     receive(&call, &volume, announced, body, upload.as_mut()).await?;
     let (length, content) = upload.finish().await?;
@@ -40,12 +39,12 @@ pub async fn made<E>(
     let project = volume.project.clone();
     let new = operation(&call, "Creating storage volume", &volume);
     let create = create_command(volume);
-    // Even if the client leaves now: the record must not stay without its content.
-    to_the_end(&call.clone(), async move {
+    // Continue even if the client disconnects, so that the record is not left without its content.
+    run_to_completion(&call.clone(), async move {
         call.propose(create).await?;
         call.start(new, |call, handle| async move {
             wait::volume::filled(&call.tasks, id, content.deliver(), &handle).await?;
-            call.happened("storage-volume-created", url, Some(&project));
+            call.publish_event("storage-volume-created", url, Some(&project));
             Ok(Map::new())
         })
     })
@@ -56,8 +55,8 @@ fn create_command(volume: CustomVolume) -> Command {
     Command::Volume(VolumeCommand::Create { volume: Box::new(volume), snapshots: Vec::new() })
 }
 
-/// Receives an image as long as the cluster would take it: a project that may have little must not fill the pool of others.
-/// Not all clients announce its length.
+/// Receives an image and checks the project's quota as it grows, so that a project with a small quota cannot fill a
+/// pool that others use. Not all clients announce the length.
 async fn receive<E>(
     call: &Call,
     volume: &CustomVolume,
@@ -74,7 +73,7 @@ async fn receive<E>(
             let mut sized = volume.clone();
             sized.config.insert(SIZE.to_string(), length.max(announced).to_string());
             ClusterState::clone(&call.latest()).apply(&create_command(sized))?;
-            checked = length + CHECK;
+            checked = length + QUOTA_CHECK_BYTES;
         }
         upload.write(chunk).await?;
     }

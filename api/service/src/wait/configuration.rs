@@ -1,4 +1,4 @@
-//! Waits until a running guest follows its configuration.
+//! Waits until a configuration change is applied to a running guest.
 
 use std::time::Duration;
 
@@ -13,20 +13,20 @@ use crate::context::TaskContext;
 use crate::error::Error;
 
 /// Prefix of the warning about a change that waits for the next start.
-const WAITS: &str = "saved, but not yet applied: ";
-/// Whether a running guest follows a change of its configuration. The texts are for users.
+const PENDING_PREFIX: &str = "saved, but not yet applied: ";
+/// The result of applying a configuration change to a running guest. The texts are for users.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Outcome {
     /// The change is applied, or the guest is not running.
-    AppliedVersions,
-    /// Not yet. The text says when it will.
+    Applied,
+    /// The change is not applied yet. The text says when it will be.
     Late(String),
     /// Its owner cannot apply the change, for this reason.
     Refused(String),
 }
 
-/// Waits until a running guest follows `generation` of its instance's configuration, for at most `limit`. After that,
-/// the owner continues in the background.
+/// Waits for at most `limit` until `generation` of an instance's configuration is applied to its running guest. After
+/// that, the owner continues in the background.
 ///
 /// # Errors
 /// There is no quorum.
@@ -41,13 +41,13 @@ pub async fn configured(
         Outcome::Late(format!("saved, but not yet applied on {name}: it applies when the member {when}"))
     };
     let followed = until(tasks, |view| {
-        let Some((instance, owner)) = with_owner(view, id) else { return Some(Ok(Outcome::AppliedVersions)) };
-        let Some(report) = instance.current_report() else { return Some(Ok(Outcome::AppliedVersions)) };
+        let Some((instance, owner)) = with_owner(view, id) else { return Some(Ok(Outcome::Applied)) };
+        let Some(report) = instance.current_report() else { return Some(Ok(Outcome::Applied)) };
         match report.phase {
-            Phase::Stopped | Phase::Failed => Some(Ok(Outcome::AppliedVersions)),
+            Phase::Stopped | Phase::Failed => Some(Ok(Outcome::Applied)),
             Phase::Running | Phase::Frozen if report.generation >= generation => Some(Ok(match &report.reason {
-                None => Outcome::AppliedVersions,
-                Some(why) if waits_for_start(why) => Outcome::Late(format!("{WAITS}{why}")),
+                None => Outcome::Applied,
+                Some(why) if waits_for_start(why) => Outcome::Late(format!("{PENDING_PREFIX}{why}")),
                 Some(why) => Outcome::Refused(why.clone()),
             })),
             Phase::Running | Phase::Frozen if !view.online(owner.id) => Some(Ok(late(owner, "is back online"))),
@@ -58,7 +58,7 @@ pub async fn configured(
         Ok(outcome) => outcome,
         Err(_) => Ok(match with_owner(&tasks.view(), id) {
             Some((_, owner)) => late(owner, "has finished its other work"),
-            None => Outcome::AppliedVersions,
+            None => Outcome::Applied,
         }),
     }
 }
@@ -66,7 +66,7 @@ pub async fn configured(
 /// Whether the owner had already reported all of `reason` in the state `before`: if so, no later change caused it.
 pub fn is_older(reason: &str, before: &Instance) -> bool {
     let Some(reported) = before.current_report().and_then(|report| report.reason.as_deref()) else { return false };
-    // The first part may follow an introduction.
+    // Compare suffixes, because the first part may have an introductory prefix.
     let is_same = |part: &str| parts(reported).any(|old| part.ends_with(old) || old.ends_with(part));
     parts(reason).all(is_same)
 }
@@ -86,14 +86,14 @@ pub fn news(outcome: Outcome, before: &Instance, after: &Spec) -> Outcome {
         .collect();
     let new = |reason: &str| without_older(reason, before, &changed);
     match outcome {
-        Outcome::AppliedVersions => outcome,
-        Outcome::Late(late) => match late.strip_prefix(WAITS).map(new) {
-            Some(Some(new)) => Outcome::Late(format!("{WAITS}{new}")),
-            Some(None) => Outcome::AppliedVersions,
+        Outcome::Applied => outcome,
+        Outcome::Late(late) => match late.strip_prefix(PENDING_PREFIX).map(new) {
+            Some(Some(new)) => Outcome::Late(format!("{PENDING_PREFIX}{new}")),
+            Some(None) => Outcome::Applied,
             None => Outcome::Late(late),
         },
         Outcome::Refused(why) => match new(&why) {
-            Some(new) if waits_for_start(&new) => Outcome::Late(format!("{WAITS}{new}")),
+            Some(new) if waits_for_start(&new) => Outcome::Late(format!("{PENDING_PREFIX}{new}")),
             Some(new) => Outcome::Refused(new),
             None => Outcome::Refused(why),
         },
@@ -103,14 +103,14 @@ pub fn news(outcome: Outcome, before: &Instance, after: &Spec) -> Outcome {
 /// Omits from a reason what the owner had already reported in the state `before`, except for the `changed` keys and
 /// devices. Returns `None` if nothing is left.
 pub fn without_older(reason: &str, before: &Instance, changed: &[&String]) -> Option<String> {
-    let is_new = |part: &&str| !is_older(part, before) || changed.iter().any(|name| names(part, name));
+    let is_new = |part: &&str| !is_older(part, before) || changed.iter().any(|name| mentions(part, name));
     let new: Vec<&str> = parts(reason).filter(is_new).collect();
     let hint = reason.find(HINT).map_or("", |at| &reason[at..]);
     (!new.is_empty()).then(|| format!("{}{hint}", new.join("; ")))
 }
 
-/// Whether a text has this name of a key or a device as a word: `cd` is not meant by `cd2`.
-fn names(text: &str, name: &str) -> bool {
+/// Whether a text contains the name of a key or a device as a whole word: `cd2` does not match `cd`.
+fn mentions(text: &str, name: &str) -> bool {
     text.split([' ', ':', ',', '=', '(', ')', '"']).any(|word| word == name)
 }
 
@@ -173,12 +173,12 @@ mod tests {
         let reported = |key: &str, reason: &str| {
             let mut after = before.spec.clone();
             after.config.insert(key.to_owned(), "3".to_owned());
-            news(Outcome::Late(format!("{WAITS}{reason}")), &before, &after)
+            news(Outcome::Late(format!("{PENDING_PREFIX}{reason}")), &before, &after)
         };
         let both = format!("could not change the running instance: {cpu}; {memory}");
-        assert_eq!(reported("limits.cpu", &cpu), Outcome::Late(format!("{WAITS}{cpu}")));
-        assert_eq!(reported("limits.memory", &cpu), Outcome::AppliedVersions);
-        assert_eq!(reported("limits.memory", &both), Outcome::Late(format!("{WAITS}{memory}")));
+        assert_eq!(reported("limits.cpu", &cpu), Outcome::Late(format!("{PENDING_PREFIX}{cpu}")));
+        assert_eq!(reported("limits.memory", &cpu), Outcome::Applied);
+        assert_eq!(reported("limits.memory", &both), Outcome::Late(format!("{PENDING_PREFIX}{memory}")));
         let offline = "saved, but not yet applied on node1: it applies when the member is back online".to_owned();
         let offline = Outcome::Late(offline);
         assert_eq!(news(offline.clone(), &before, &before.spec), offline);
@@ -200,7 +200,7 @@ mod tests {
         let missing = "device cd: no such file (the log of member node1 has the details)";
         assert_eq!(reported(format!("{old}; {missing}")), Outcome::Refused(missing.to_owned()));
         let waits = "device cd: it comes at its next start";
-        assert_eq!(reported(format!("{waits}; {old}")), Outcome::Late(format!("{WAITS}{waits}")));
+        assert_eq!(reported(format!("{waits}; {old}")), Outcome::Late(format!("{PENDING_PREFIX}{waits}")));
         assert_eq!(reported(old.to_owned()), Outcome::Refused(old.to_owned()));
     }
 

@@ -12,15 +12,15 @@ use crate::error::Error;
 use crate::operation::Handle;
 
 /// How long the leader may take to choose the new owners.
-const DECISION: Duration = Duration::from_secs(5);
+const DECISION_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// What has become of an instance, or would.
+/// The actual or predicted failover result of an instance.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Fate {
     pub id: InstanceId,
     /// Its new owner.
     pub to: Option<NodeId>,
-    /// Why it has none, or does not run there.
+    /// The reason why the instance has no new owner, or does not run there.
     pub why: Option<String>,
 }
 
@@ -38,7 +38,8 @@ pub async fn taken_over(
     let begun = Instant::now();
     until(tasks, |view| {
         let known = lost.iter().filter_map(|(id, epoch)| Some((view.instances.get(id)?, *epoch)));
-        let fates = known.map(|lost| fate(view, node, lost, begun.elapsed() >= DECISION));
+        let fates =
+            known.map(|(instance, epoch)| fate(view, node, instance, epoch, begun.elapsed() >= DECISION_TIMEOUT));
         match fates.collect::<Result<Vec<Fate>, String>>() {
             Ok(fates) => Some(Ok(fates)),
             Err(waits) => {
@@ -50,9 +51,14 @@ pub async fn taken_over(
     .await
 }
 
-/// Returns what has become of the instance. The error says what it waits for.
-fn fate(view: &StateView, node: NodeId, lost: (&Instance, Epoch), is_decided: bool) -> Result<Fate, String> {
-    let (instance, highest_epoch) = lost;
+/// Returns the failover result of the instance, or, as the error, a progress text while it is pending.
+fn fate(
+    view: &StateView,
+    node: NodeId,
+    instance: &Instance,
+    highest_epoch: Epoch,
+    is_decided: bool,
+) -> Result<Fate, String> {
     let name = &instance.name;
     if let Some((to, _)) = instance.placement.owner().filter(|(owner, _)| *owner != node) {
         if !instance.settled() && view.online(to) {
@@ -70,9 +76,10 @@ fn fate(view: &StateView, node: NodeId, lost: (&Instance, Epoch), is_decided: bo
     if view.successors_of(instance).is_empty() {
         return stays("no other member has a copy of it".into());
     }
-    // Any other failure is that of an earlier move.
+    // Unless the epoch has risen since the fence, a recorded failure belongs to an earlier move.
     let was_tried = instance.pending.highest_epoch > highest_epoch;
-    match instance.pending.move_failed.as_ref().filter(|_| was_tried) {
+    let failure = if was_tried { instance.pending.move_failed.as_ref() } else { None };
+    match failure {
         Some(why) => stays(why.clone()),
         None if !view.is_fenced(node) => stays("its member is back online".into()),
         None if !is_decided => Err("Choosing other members".into()),

@@ -8,11 +8,11 @@ use basalt_model::{ClusterState, VolumeId};
 use crate::context::TaskContext;
 
 /// Members check a pool that has failed every second, and a check takes another one.
-const NEXT_CHECK: Duration = Duration::from_secs(3);
+const RECOVERY_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Gives the members time for another check if they have reported the shared pool of a volume as failed, so that a request
 /// is not refused for an outage that is over.
-pub(crate) async fn checked_again(tasks: &TaskContext, volume: VolumeId) {
+pub(crate) async fn await_recovery(tasks: &TaskContext, volume: VolumeId) {
     let recovered = async {
         let mut view = tasks.view();
         while has_failed(&view, volume) {
@@ -20,7 +20,7 @@ pub(crate) async fn checked_again(tasks: &TaskContext, volume: VolumeId) {
         }
     };
     // If the outage lasts, the request is refused with its reason.
-    let _ = tokio::time::timeout(NEXT_CHECK, recovered).await;
+    let _ = tokio::time::timeout(RECOVERY_TIMEOUT, recovered).await;
 }
 
 fn has_failed(view: &ClusterState, volume: VolumeId) -> bool {

@@ -20,7 +20,8 @@ const PROGRESS: &str = "fs_progress";
 /// The instance was not moved, or is not running on the target. The error says where it is, and in which state.
 pub async fn moved(
     tasks: &TaskContext,
-    (id, landing): (InstanceId, Epoch),
+    id: InstanceId,
+    new_epoch: Epoch,
     live: bool,
     handle: &Handle,
 ) -> Result<Option<Map<String, Value>>, Error> {
@@ -29,7 +30,7 @@ pub async fn moved(
         let Some(instance) = view.instances.get(&id) else {
             return Some(Err(Error::Refused("the instance was deleted meanwhile".into())));
         };
-        if let Some(moving) = instance.placement.moving().filter(|moving| moving.target_epoch == landing) {
+        if let Some(moving) = instance.placement.moving().filter(|moving| moving.target_epoch == new_epoch) {
             if let Some(stage) = moving.stage().filter(|stage| *stage != LiveStage::Copying) {
                 if !cutover.has_begun() {
                     handle.commit();
@@ -42,7 +43,7 @@ pub async fn moved(
         }
         let (owner, epoch) = instance.placement.owner()?;
         let member = view.members.get(&owner)?.name.as_str();
-        let has_moved = epoch >= landing;
+        let has_moved = epoch >= new_epoch;
         cutover.commit(Instant::now());
         let is_settling = live && !instance.settled();
         if is_settling && view.online(owner) {
@@ -50,7 +51,7 @@ pub async fn moved(
             return None;
         }
         if !has_moved {
-            return Some(Err(stayed(instance, member, view.online(owner))));
+            return Some(Err(aborted_move_error(instance, member, view.online(owner))));
         }
         if is_settling {
             let state = offline_state(instance);
@@ -76,7 +77,7 @@ pub async fn moved(
 }
 
 /// Returns the error for a move that was aborted, which has left the instance on `member`.
-fn stayed(instance: &Instance, member: &str, is_online: bool) -> Error {
+fn aborted_move_error(instance: &Instance, member: &str, is_online: bool) -> Error {
     let why = match instance.pending.move_failed.as_deref() {
         Some(Move::TARGET_RESTARTED) => "the agent of the target member was restarted",
         Some(why) => why,
@@ -159,7 +160,7 @@ pub async fn restored(tasks: &TaskContext, id: InstanceId, request: u64, wanted:
     }
 }
 
-/// Says of a start that failed after a restore that the content has been replaced all the same.
+/// Adds to the error of a failed start that the snapshot was nevertheless restored.
 pub fn not_started(error: Error) -> Error {
     match error {
         Error::Refused(why) => {

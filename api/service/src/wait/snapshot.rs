@@ -3,7 +3,7 @@
 use basalt_model::snapshot::Stage;
 use basalt_model::{SnapshotId, VolumeId};
 
-use super::{lost_owner, put_off, until};
+use super::{deferred_error, lost_owner, until};
 use crate::context::TaskContext;
 use crate::error::Error;
 
@@ -38,7 +38,7 @@ pub async fn taken(tasks: &TaskContext, volume: VolumeId, id: SnapshotId) -> Res
 /// The owner is offline.
 pub async fn gone(tasks: &TaskContext, volume: VolumeId, id: SnapshotId) -> Result<(), Error> {
     until(tasks, |view| match view.snapshot((volume, id)) {
-        Some(_) => put_off(view, volume).map(Err),
+        Some(_) => deferred_error(view, volume).map(Err),
         None => Some(Ok(())),
     })
     .await

@@ -10,11 +10,11 @@ use basalt_port::transfer::{Rounds, Transfer};
 use crate::context::TaskContext;
 use crate::operation::Handle;
 
-/// Time between two looks: each one asks a member, and is an event for every listener of the operation.
-const PERIOD: Duration = Duration::from_secs(1);
+/// Interval between progress queries. Each one asks a member, and causes an event for every listener of the operation.
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Waits for `end`, and shows meanwhile how far the transfer of `volume` is: share, speed and time left, under the
-/// metadata key `key`.
+/// Waits for `end`. Meanwhile, shows the progress of the transfer of `volume` under the metadata key `key`: percentage,
+/// speed and time left.
 pub async fn following<T>(
     tasks: &TaskContext,
     handle: &Handle,
@@ -37,12 +37,11 @@ pub async fn following<T>(
 
 /// Returns the next text after a delay; `None` if there is nothing to report.
 async fn next(tasks: &TaskContext, volume: VolumeId) -> Option<String> {
-    tokio::time::sleep(PERIOD).await;
+    tokio::time::sleep(PROGRESS_INTERVAL).await;
     transferred(tasks, volume).await.map(|(text, _)| text)
 }
 
-/// Returns how far the transfer of a volume is, as operations show it, and how long it has taken; `None` for what is not
-/// known.
+/// Returns the progress text of a volume's transfer and the elapsed time; `None` for whichever is unknown.
 pub async fn transferred(tasks: &TaskContext, volume: VolumeId) -> Option<(String, Option<Duration>)> {
     let view = tasks.view();
     let node = receiver(&view, volume)?;
@@ -92,7 +91,8 @@ fn receiver(view: &StateView, volume: VolumeId) -> Option<NodeId> {
     match view.instances.get(&InstanceId(volume.0)) {
         Some(instance) => match instance.placement.moving() {
             Some(moving) => moving.to,
-            None => instance.placement.owner().filter(|_| is_incoming(instance)).map(|(node, _)| node),
+            None if is_incoming(instance) => instance.placement.owner().map(|(node, _)| node),
+            None => None,
         },
         None => view.volumes.get(&volume).map(|volume| volume.owner),
     }
@@ -101,7 +101,7 @@ fn receiver(view: &StateView, volume: VolumeId) -> Option<NodeId> {
 /// Whether the instance gets its content from another one, or from a backup.
 fn is_incoming(instance: &Instance) -> bool {
     let comes = matches!(instance.spec.origin, Origin::Copy(_) | Origin::External);
-    instance.pending.refresh.is_some() || comes && !instance.made()
+    instance.pending.refresh.is_some() || comes && !instance.has_root_volume()
 }
 
 #[cfg(test)]

@@ -5,7 +5,7 @@ use basalt_model::volume::{CustomVolume, Report, Stage};
 use basalt_model::{Command, VolumeId};
 use basalt_port::PortError;
 
-use super::{following, lost_owner, put_off, until};
+use super::{deferred_error, following, lost_owner, until};
 use crate::context::TaskContext;
 use crate::error::Error;
 use crate::operation::Handle;
@@ -45,7 +45,7 @@ pub async fn made<'a>(tasks: &TaskContext, id: VolumeId, handle: impl Into<Optio
         None => made.await,
     };
     if let Err(error) = &outcome
-        && !given_up(tasks, id).await
+        && !abandon(tasks, id).await
     {
         tracing::warn!(volume = %id, %error, "the storage volume was created despite the error");
         return Ok(());
@@ -65,30 +65,30 @@ pub async fn filled(
     handle: &Handle,
 ) -> Result<(), Error> {
     if let Err(error) = delivery.await
-        && given_up(tasks, id).await
+        && abandon(tasks, id).await
     {
         return Err(error.into());
     }
     made(tasks, id, handle).await
 }
 
-/// Gives up a volume that is not available yet, and deletes its remains, which frees its name at once. One that has become
-/// available meanwhile stays, as it may have taken the place of another one. Returns whether it is given up.
-async fn given_up(tasks: &TaskContext, id: VolumeId) -> bool {
+/// Abandons a volume that is not ready yet and deletes its remains, which frees its name at once. A volume that has
+/// become ready meanwhile is kept, as it may have replaced another one. Returns whether the volume was abandoned.
+async fn abandon(tasks: &TaskContext, id: VolumeId) -> bool {
     if let Some(CustomVolume { epoch, stage: Stage::Pending, .. }) = tasks.view().volumes.get(&id) {
         let report = Report::Failed { reason: "the request was abandoned".into() };
         // From now on its owner cannot complete it. If the owner finished first, this has no effect.
-        tidied(tasks, id, VolumeCommand::Report { id, epoch: *epoch, report }).await;
+        propose_cleanup(tasks, id, VolumeCommand::Report { id, epoch: *epoch, report }).await;
     }
     match tasks.view().volumes.get(&id).map(|volume| &volume.stage) {
         Some(Stage::Ready) => return false,
-        Some(Stage::Failed { .. }) => tidied(tasks, id, VolumeCommand::Delete { id }).await,
+        Some(Stage::Failed { .. }) => propose_cleanup(tasks, id, VolumeCommand::Delete { id }).await,
         Some(Stage::Pending | Stage::Deleting) | None => {}
     }
     true
 }
 
-async fn tidied(tasks: &TaskContext, id: VolumeId, command: VolumeCommand) {
+async fn propose_cleanup(tasks: &TaskContext, id: VolumeId, command: VolumeCommand) {
     match tasks.propose(Command::Volume(command)).await {
         Ok(_) | Err(Error::NotFound(_)) => {}
         Err(error) => tracing::warn!(volume = %id, %error, "cannot clean up after a failed storage volume"),
@@ -102,7 +102,7 @@ async fn tidied(tasks: &TaskContext, id: VolumeId, command: VolumeCommand) {
 pub async fn gone(tasks: &TaskContext, id: VolumeId) -> Result<(), Error> {
     until(tasks, |view| match view.volumes.get(&id) {
         None => Some(Ok(())),
-        Some(volume) => put_off(view, volume.id).map(Err),
+        Some(volume) => deferred_error(view, volume.id).map(Err),
     })
     .await
 }

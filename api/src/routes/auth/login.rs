@@ -14,7 +14,8 @@ use crate::error::Error;
 use crate::reply::{self, Reply};
 use crate::route::{Access, Need, Parameter, Route};
 
-/// The routes that change something ask for a quorum themselves, unless it is in this member's memory.
+/// The routes are `local`, because some changes affect only this member's memory. The handlers ask for a quorum for the
+/// others.
 pub(crate) fn routes() -> Vec<Route> {
     const LOGINS: &str = "/1.0/auth/logins";
     const ONE: &str = "/1.0/auth/logins/{id}";
@@ -60,7 +61,7 @@ async fn create(call: HttpCall) -> Reply {
     let mut attempt = Attempt::default();
     let reply = match Box::pin(start::start(&call, &call.api.authenticator, &body, &mut attempt)).await {
         Ok((result, Some(cookie))) => browser::with_cookie(reply::sync(result), &cookie),
-        // Neither a login nor a failure yet.
+        // The login needs another step, so there is no result to record yet.
         Ok((result, None)) => return reply::sync(result),
         Err(error) => Err(error),
     };

@@ -1,4 +1,4 @@
-//! Receives a backup file in the body of a request, and hands it on as it arrives.
+//! Receives a backup file in the body of a request, and streams it to the restore as it arrives.
 //!
 //! ```text
 //!  body --pass--> channel --> open: the index --> service: checks, makes the record --> the agent makes the volume of the rest
@@ -22,36 +22,36 @@ use crate::body::discard;
 use crate::call::HttpCall;
 use crate::error::Error;
 
-/// Pieces of the body that wait for their reader.
-const DEPTH: usize = 8;
+/// Number of body chunks that are queued for the reader.
+const QUEUED_CHUNKS: usize = 8;
 
-/// The index is at the beginning of the file.
+/// Time limit for receiving the index, which is at the beginning of the file.
 pub(super) const INDEX_DEADLINE: Duration = Duration::from_secs(60);
 
-/// Reads the index of the backup in the body, and calls `work` with it. The body is read on until that has returned.
+/// Reads the index of the backup in the body, and calls `work` with the file. Streams the body until `work` returns.
 pub(crate) async fn receive<F, Fut>(call: &HttpCall, work: F) -> Outcome
 where
     F: FnOnce(Box<dyn BackupFile>, Arrived) -> Fut,
     Fut: Future<Output = Outcome>,
 {
     let mut body = call.request.take()?.into_body().into_data_stream();
-    let (pieces, file) = mpsc::channel(DEPTH);
+    let (pieces, file) = mpsc::channel(QUEUED_CHUNKS);
     let arrived = Arrived::default();
     let used = async {
-        let file = StreamReader::new(whole(file));
+        let file = StreamReader::new(chunk_stream(file));
         let opened = tokio::time::timeout(INDEX_DEADLINE, call.ports.backups.open(Box::new(file))).await;
         work(opened.map_err(|_| Error::Timeout)??, arrived.clone()).await
     };
-    let (answer, ()) = tokio::join!(used, pass(&mut body, pieces, &arrived));
+    let (answer, ()) = tokio::join!(used, forward_body(&mut body, pieces, &arrived));
     // There may be more after the end of the archive.
     discard(&mut body).await;
     answer
 }
 
-/// Passes the body on, until there is no reader any more. An empty piece is the end.
-async fn pass(body: &mut BodyDataStream, pieces: mpsc::Sender<Bytes>, arrived: &Arrived) {
+/// Sends the chunks of the body to the reader, until the reader is dropped. An empty chunk marks the end.
+async fn forward_body(body: &mut BodyDataStream, pieces: mpsc::Sender<Bytes>, arrived: &Arrived) {
     while let Some(piece) = body.next().await {
-        // The reader learns of an error by the missing end.
+        // The reader detects the error by the missing end marker.
         let Ok(piece) = piece else { return };
         arrived.0.fetch_add(piece.len() as u64, Ordering::Relaxed);
         if !piece.is_empty() && pieces.send(piece).await.is_err() {
@@ -61,8 +61,8 @@ async fn pass(body: &mut BodyDataStream, pieces: mpsc::Sender<Bytes>, arrived: &
     let _ = pieces.send(Bytes::new()).await;
 }
 
-/// The file, which fails if the client disconnects: a part of an archive may look like a whole one.
-pub(super) fn whole(pieces: mpsc::Receiver<Bytes>) -> Pin<Box<dyn Stream<Item = io::Result<Bytes>> + Send>> {
+/// Returns the chunks as a stream, which fails if the client disconnects: a truncated archive may look complete.
+pub(super) fn chunk_stream(pieces: mpsc::Receiver<Bytes>) -> Pin<Box<dyn Stream<Item = io::Result<Bytes>> + Send>> {
     let next = |pieces: Option<mpsc::Receiver<Bytes>>| async move {
         let mut pieces = pieces?;
         match pieces.recv().await {
@@ -90,8 +90,8 @@ mod tests {
             let (pieces, file) = mpsc::channel(1);
             let mut text = String::new();
             let arrived = Arrived::default();
-            let mut file = StreamReader::new(whole(file));
-            let (read, ()) = tokio::join!(file.read_to_string(&mut text), pass(&mut body, pieces, &arrived));
+            let mut file = StreamReader::new(chunk_stream(file));
+            let (read, ()) = tokio::join!(file.read_to_string(&mut text), forward_body(&mut body, pieces, &arrived));
             assert_eq!((read.is_ok(), arrived.0.load(Ordering::Relaxed)), (is_whole, 3));
         }
     }

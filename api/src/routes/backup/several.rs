@@ -3,9 +3,10 @@
 //! ```text
 //!  head of the instance | head of each volume | rest of each volume | rest of the instance
 //! ```
-//! A head contains the index, so everything is checked before any data is stored. The rests are in the order of the restore,
-//! so no file has to be kept on the server. A decoder may take hundreds of megabytes, so only one file is open at a time: each
-//! is closed after its index, and opened again for its restore.
+//! Each file is split into a head, which contains its index, and the rest. All indexes are thus checked before any data
+//! is stored. The rests arrive in the order of the restore, so no file has to be kept on the server. A decoder may take
+//! hundreds of megabytes, so only one file is open at a time: each is closed after its index, and reopened for its
+//! restore.
 
 use std::io::{self, Cursor};
 use std::sync::Arc;
@@ -23,23 +24,23 @@ use tokio::io::{AsyncRead, AsyncReadExt};
 use tokio::sync::mpsc;
 use tokio_util::io::{ReaderStream, StreamReader};
 
-use super::receive::{INDEX_DEADLINE, whole};
+use super::receive::{INDEX_DEADLINE, chunk_stream};
 use crate::body::discard;
 use crate::call::HttpCall;
 use crate::error::Error;
 
-/// The head and the index of each file are kept in memory.
+/// Limits on the number of files and the total size of their heads, which are kept in memory.
 const MAX_FILES: usize = 64;
 const MAX_HEADS: u64 = 128 << 20;
 /// Total size of the unpacked indexes, as JSON.
 const MAX_INDEXES: usize = 32 << 20;
 
-const PIECE: usize = 256 << 10;
+const CHUNK_BYTES: usize = 256 << 10;
 
 /// The file of the instance, and those of its volumes.
 type Files = (Box<dyn BackupFile>, Vec<Box<dyn BackupFile>>);
 
-/// The length of the rest of a file, and where it goes.
+/// The length of the rest of a file, and the channel to its reader.
 type Rest = (u64, mpsc::Sender<Bytes>);
 
 /// Parses the parameter `files` into the lengths of the head and the rest of each file.
@@ -61,7 +62,7 @@ fn too_large() -> Error {
     Error::invalid("files", why)
 }
 
-/// Reads the index of each file, and calls `work` with the files. The body is read on until that has returned.
+/// Reads the index of each file, and calls `work` with the files. Streams the body until `work` returns.
 pub(crate) async fn receive<Fut>(call: &HttpCall, lengths: &[(u64, u64)], work: impl FnOnce(Files) -> Fut) -> Outcome
 where
     Fut: Future<Output = Outcome>,
@@ -72,8 +73,8 @@ where
         let mut files = Vec::new();
         let mut rests = Vec::new();
         let mut indexes = 0;
-        for &length in lengths {
-            let opened = tokio::time::timeout(INDEX_DEADLINE, open(call, &mut body, length)).await;
+        for &(head_length, rest_length) in lengths {
+            let opened = tokio::time::timeout(INDEX_DEADLINE, open(call, &mut body, head_length, rest_length)).await;
             let (file, rest) = opened.map_err(|_| Error::Timeout)??;
             indexes += serde_json::to_vec(file.index()).map_or(0, |text| text.len());
             if indexes > MAX_INDEXES {
@@ -88,7 +89,7 @@ where
         let mut work = Box::pin(work((instance, files.collect())));
         tokio::select! {
             answer = &mut work => answer,
-            () = pass(&mut body, rests) => work.await,
+            () = forward_body(&mut body, rests) => work.await,
         }
     };
     let answer = answer.await;
@@ -96,10 +97,12 @@ where
     answer
 }
 
+/// Reads the `head` bytes of a file and its index. Returns the file, and the channel for its `rest` bytes.
 async fn open(
     call: &HttpCall,
     body: impl AsyncRead + Unpin,
-    (head, rest): (u64, u64),
+    head: u64,
+    rest: u64,
 ) -> Result<(Box<dyn BackupFile>, Rest), Error> {
     let mut bytes = Vec::new();
     if !body.take(head).read_to_end(&mut bytes).await.is_ok_and(|read| read as u64 == head) {
@@ -109,18 +112,18 @@ async fn open(
     let backups = call.ports.backups.clone();
     let index = backups.open(Box::new(Cursor::new(head.clone()))).await?.index().clone();
     let (pieces, arriving) = mpsc::channel(1);
-    let input = Box::new(Cursor::new(head).chain(StreamReader::new(whole(arriving)).take(rest)));
-    Ok((Box::new(Closed { index, backups, input }), (rest, pieces)))
+    let input = Box::new(Cursor::new(head).chain(StreamReader::new(chunk_stream(arriving)).take(rest)));
+    Ok((Box::new(ClosedFile { index, backups, input }), (rest, pieces)))
 }
 
-/// A file that waits for its turn, without a decoder.
-struct Closed {
+/// A backup file whose index has been read. It holds no decoder until it is restored.
+struct ClosedFile {
     index: Index,
     backups: Arc<dyn Backups>,
     input: Box<dyn AsyncRead + Send + Unpin>,
 }
 
-impl BackupFile for Closed {
+impl BackupFile for ClosedFile {
     fn index(&self) -> &Index {
         &self.index
     }
@@ -130,9 +133,9 @@ impl BackupFile for Closed {
     }
 }
 
-/// Opens its file when it is delivered.
+/// The volume in a [`ClosedFile`] file. The file is reopened when the volume is delivered.
 struct Content {
-    file: Closed,
+    file: ClosedFile,
     id: VolumeId,
     snapshots: Vec<SnapshotId>,
     growth: Growth,
@@ -146,10 +149,10 @@ impl IncomingVolume for Content {
     }
 }
 
-/// Passes each rest on to its file. If the body ends early, the readers learn that from their closed channels.
-async fn pass(mut body: impl AsyncRead + Unpin, rests: Vec<Rest>) {
+/// Sends the rest of each file to its reader. If the body ends early, the readers find their channels closed.
+async fn forward_body(mut body: impl AsyncRead + Unpin, rests: Vec<Rest>) {
     for (length, pieces) in rests {
-        let mut rest = ReaderStream::with_capacity((&mut body).take(length), PIECE);
+        let mut rest = ReaderStream::with_capacity((&mut body).take(length), CHUNK_BYTES);
         while let Some(piece) = rest.next().await {
             let Ok(piece) = piece else { return };
             // A reader may be done before the end of its file.

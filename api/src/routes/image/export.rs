@@ -43,7 +43,7 @@ async fn get(call: HttpCall, text: String) -> Reply {
         let secret = call.query("secret").unwrap_or_default();
         call.secrets.redeem(secret).ok_or_else(|| Error::NotFound("Image".into()))?;
     }
-    call.happened_in("image-retrieved", pull::url(&image.fingerprint), &image.project);
+    call.publish_project_event("image-retrieved", pull::url(&image.fingerprint), &image.project);
     Ok(answer)
 }
 
@@ -57,7 +57,7 @@ pub(crate) async fn download(api: &Api, image: &Image) -> Reply {
 }
 
 /// Returns the usual file name extension for this content.
-fn ending(head: &[u8]) -> &'static str {
+fn extension(head: &[u8]) -> &'static str {
     match head {
         [0x1f, 0x8b, ..] => ".tar.gz",
         [b'B', b'Z', b'h', ..] => ".tar.bz2",
@@ -73,7 +73,7 @@ fn ending(head: &[u8]) -> &'static str {
 struct Opened {
     file: File,
     size: u64,
-    ending: &'static str,
+    extension: &'static str,
 }
 
 async fn open(path: &Path) -> Result<Opened, Error> {
@@ -83,7 +83,7 @@ async fn open(path: &Path) -> Result<Opened, Error> {
     let mut head = Vec::with_capacity(8);
     (&mut file).take(8).read_to_end(&mut head).await.map_err(failed)?;
     file.rewind().await.map_err(failed)?;
-    Ok(Opened { file, size, ending: ending(&head) })
+    Ok(Opened { file, size, extension: extension(&head) })
 }
 
 fn bytes_of(file: File) -> impl Stream<Item = std::io::Result<Bytes>> {
@@ -98,11 +98,11 @@ fn set(response: &mut Response, name: HeaderName, value: &str) -> Result<(), Err
 
 /// The file of a unified image. It is named after the fingerprint, as scripts expect, not after the uploaded file.
 async fn unified(fingerprint: &Fingerprint, files: &ImageFiles) -> Reply {
-    let Opened { file, size, ending } = open(&files.metadata).await?;
+    let Opened { file, size, extension } = open(&files.metadata).await?;
     let mut response = Response::new(Body::from_stream(bytes_of(file)));
     set(&mut response, CONTENT_TYPE, "application/octet-stream")?;
     set(&mut response, CONTENT_LENGTH, &size.to_string())?;
-    set(&mut response, CONTENT_DISPOSITION, &format!("attachment;filename={fingerprint}{ending}"))?;
+    set(&mut response, CONTENT_DISPOSITION, &format!("attachment;filename={fingerprint}{extension}"))?;
     Ok(response)
 }
 
@@ -122,8 +122,8 @@ async fn split(image: &Image, metadata: &Path, rootfs: &Path) -> Reply {
     };
     let meta = open(metadata).await?;
     let root = open(rootfs).await?;
-    let first = part("metadata", &format!("meta-{fingerprint}{}", meta.ending), true);
-    let second = part(root_part, &format!("{fingerprint}{}", root.ending), false);
+    let first = part("metadata", &format!("meta-{fingerprint}{}", meta.extension), true);
+    let second = part(root_part, &format!("{fingerprint}{}", root.extension), false);
     let end = Bytes::from(format!("\r\n--{boundary}--\r\n"));
     let size = (first.len() + second.len() + end.len()) as u64 + meta.size + root.size;
     let one = |bytes: Bytes| stream::iter([std::io::Result::Ok(bytes)]);
@@ -142,11 +142,11 @@ mod tests {
     async fn a_unified_image_is_named_after_its_fingerprint() {
         let dir = tempfile::tempdir().unwrap();
         let fingerprint = Fingerprint::new("a".repeat(64)).unwrap();
-        for (content, ending) in [(&b"\xfd7zXZ\0..."[..], "tar.xz"), (b"BZh9...", "tar.bz2"), (b"name", "tar")] {
+        for (content, extension) in [(&b"\xfd7zXZ\0..."[..], "tar.xz"), (b"BZh9...", "tar.bz2"), (b"name", "tar")] {
             let files = ImageFiles { metadata: dir.path().join("uploaded.tgz"), rootfs: None };
             std::fs::write(&files.metadata, content).unwrap();
             let answer = unified(&fingerprint, &files).await.unwrap();
-            assert_eq!(answer.headers()[CONTENT_DISPOSITION], format!("attachment;filename={fingerprint}.{ending}"));
+            assert_eq!(answer.headers()[CONTENT_DISPOSITION], format!("attachment;filename={fingerprint}.{extension}"));
         }
     }
 }

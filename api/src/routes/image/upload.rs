@@ -50,21 +50,21 @@ async fn post(call: HttpCall) -> Reply {
     let request = call.request.take()?;
     let trusted = matches!(bearer, Bearer::Trusted);
     let fingerprint = fingerprint(request.headers())?;
-    let (project, requests) = match &bearer {
-        // The announcement contains all other options, but clients name the profiles to the sender.
+    let (project, options) = match &bearer {
+        // The options come from the announcement of the image, except for the profiles, which the sending server names.
         Bearer::Secret(_, announced) => {
             let filename = filename(request.headers());
             let profiles = profiles_of_sender(&call, announced, request.headers())?;
             (announced.project.clone(), ImageOptions { filename, profiles, ..(**announced).clone() })
         }
-        Bearer::Trusted => (call.project()?, requests(&call, request.headers())?),
+        Bearer::Trusted => (call.project()?, options(&call, request.headers())?),
     };
     let content_type = content_type(request.headers());
     if trusted && content_type.starts_with("application/json") {
         return from_source(call, request.into_body()).await;
     }
     let mut upload = call.tasks.images.begin().await?;
-    let mut received = Received { hash: fingerprint.is_some().then(Sha256::new), quota: requests.quota(&call.view) };
+    let mut received = Received { hash: fingerprint.is_some().then(Sha256::new), quota: options.quota(&call.view) };
     let (head, body) = request.into_parts();
     let mut body = body.into_data_stream();
     let stored = if content_type.starts_with("multipart/form-data") {
@@ -92,7 +92,7 @@ async fn post(call: HttpCall) -> Reply {
             return Err(Error::invalid("fingerprint", format!("does not match the image, which has {found}")));
         }
     }
-    reply::done(keep(&call, upload, requests, project, bearer)?)
+    reply::done(keep(&call, upload, options, project, bearer)?)
 }
 
 fn content_type(headers: &HeaderMap) -> String {
@@ -110,7 +110,7 @@ async fn from_source(call: HttpCall, body: Body) -> Reply {
     let (request, _reservation) = call.api.bodies.read(&call.who, Request::new(body)).await?;
     let post: Post = read_json(request.into_body()).await?;
     match source::post((*call).clone(), post.clone()).await {
-        Err(Error::Elsewhere(node)) => elsewhere(&call, node, &post).await,
+        Err(Error::Elsewhere(node)) => forward_to_owner(&call, node, &post).await,
         outcome => reply::done(outcome?),
     }
 }
@@ -138,8 +138,8 @@ fn profile_names(headers: &HeaderMap) -> Result<Option<Vec<String>>, Error> {
     Ok(Some(named.map(|(_, name)| name).collect()).filter(|names: &Vec<String>| !names.is_empty()))
 }
 
-/// Returns the profiles for an announced image. They are those of the project that the request names, if its images are
-/// where this one was announced.
+/// Returns the profiles for an announced image. They are looked up in the request's project if that project uses the
+/// image store for which the image was announced, and otherwise in the project of the announcement.
 fn profiles_of_sender(
     call: &HttpCall,
     announced: &ImageOptions,
@@ -152,7 +152,7 @@ fn profiles_of_sender(
 }
 
 /// Reads the image options from the headers.
-fn requests(call: &HttpCall, headers: &HeaderMap) -> Result<ImageOptions, Error> {
+fn options(call: &HttpCall, headers: &HeaderMap) -> Result<ImageOptions, Error> {
     let properties: BTreeMap<String, String> = pairs(headers, "properties")?.into_iter().collect();
     spec::plain_text("properties", &properties)?;
     let named = pairs(headers, "aliases")?.into_iter().filter(|(key, _)| key == "alias" || key == "name");
@@ -167,7 +167,7 @@ fn requests(call: &HttpCall, headers: &HeaderMap) -> Result<ImageOptions, Error>
     })
 }
 
-/// Accounts for the bytes of an upload.
+/// The running hash and quota of an upload.
 struct Received {
     hash: Option<Sha256>,
     quota: ImageQuota,
@@ -227,7 +227,7 @@ async fn split(
 }
 
 /// Forwards the request to the member that has the root file system.
-async fn elsewhere(call: &HttpCall, node: NodeId, post: &Post) -> Reply {
+async fn forward_to_owner(call: &HttpCall, node: NodeId, post: &Post) -> Reply {
     let body = serde_json::to_vec(post).map_err(|e| Error::Internal(e.to_string()))?;
     let uri = format!("/1.0/images?project={}", call.project()?);
     let length = HeaderValue::from(body.len());

@@ -57,7 +57,7 @@ async fn get(mut call: HttpCall, name: String) -> Reply {
         Kind::Text => reply::raw(BYTES, guests.console_log(instance.id).await?),
         Kind::Screen(_) => reply::raw(PNG, guests.screenshot(instance.id).await?),
     };
-    call.happened_to("instance-console-retrieved", &instance);
+    call.publish_instance_event("instance-console-retrieved", &instance);
     Ok(answer)
 }
 
@@ -72,20 +72,21 @@ async fn post(mut call: HttpCall, name: String) -> Reply {
             text(&call, &instance, terminal_size(body.width, body.height), taken)
         }
         Kind::Screen(protocol) => {
-            // First, so that a screen that is not served disconnects nobody.
+            // Get the socket first, so that a request for an unavailable screen does not disconnect the current
+            // session.
             let socket = call.ports.guests.screen(instance.id, protocol).await?;
             let taken = call.api.consoles.take(instance.id, kind, body.force)?;
             screen(&call, &instance, socket, taken)
         }
     };
-    call.happened_to("instance-console", &instance);
+    call.publish_instance_event("instance-console", &instance);
     reply::operation(&started)
 }
 
 async fn clear_log(mut call: HttpCall, name: String) -> Reply {
     let instance = call.local_instance(&name).await?;
     call.ports.guests.clear_console_log(instance.id).await?;
-    call.happened_to("instance-console-reset", &instance);
+    call.publish_instance_event("instance-console-reset", &instance);
     reply::empty()
 }
 

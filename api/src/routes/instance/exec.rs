@@ -51,7 +51,7 @@ async fn exec(mut call: HttpCall, name: String) -> Reply {
     if body.record_output && (body.wait_for_websocket || body.interactive) {
         return Err(Error::invalid("record-output", "cannot be used with wait-for-websocket or interactive"));
     }
-    call.happened_to("instance-exec", &instance);
+    call.publish_instance_event("instance-exec", &instance);
     let wanted = exec_request(&call, &instance, &body);
     if body.wait_for_websocket {
         with_sockets(&call, &instance, &body, wanted)

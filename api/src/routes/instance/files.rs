@@ -50,7 +50,7 @@ fn path(call: &HttpCall) -> Result<&str, Error> {
 
 fn happened(call: &HttpCall, what: &str, name: &str) {
     let project = call.project().ok();
-    call.happened(what, format!("/1.0/instances/{name}"), project.as_ref());
+    call.publish_event(what, format!("/1.0/instances/{name}"), project.as_ref());
 }
 
 async fn read(call: &HttpCall, tree: Tree) -> Reply {

@@ -14,7 +14,7 @@ use crate::error::Error;
 use crate::routes::backup::receive::receive;
 use crate::routes::backup::several;
 
-/// The member that handles the request owns the instance.
+/// Imports an instance. The request is forwarded to the member that will own the instance.
 pub(super) async fn post(call: HttpCall) -> Outcome {
     let project = call.project()?;
     let target = new_instance::target(&call, &project)?;

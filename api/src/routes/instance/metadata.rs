@@ -81,7 +81,7 @@ async fn templates(mut call: HttpCall, name: String) -> Reply {
         return reply::sync(call.ports.parts.templates(instance.id).await?);
     }
     let content = call.ports.parts.template(instance.id, &template(&call)?).await?;
-    call.happened_to("instance-metadata-template-retrieved", &instance);
+    call.publish_instance_event("instance-metadata-template-retrieved", &instance);
     Ok(reply::raw("application/octet-stream", content))
 }
 
@@ -91,13 +91,13 @@ async fn set_template(mut call: HttpCall, name: String) -> Reply {
     let _space = call.buffer().await?;
     let content = read_bytes(call.request.take()?.into_body(), MAX_TEMPLATE).await?;
     call.ports.parts.set_template(instance.id, &template, content).await?;
-    call.happened_to("instance-metadata-template-created", &instance);
+    call.publish_instance_event("instance-metadata-template-created", &instance);
     reply::empty()
 }
 
 async fn remove_template(mut call: HttpCall, name: String) -> Reply {
     let instance = call.local_instance(&name).await?;
     call.ports.parts.remove_template(instance.id, &template(&call)?).await?;
-    call.happened_to("instance-metadata-template-deleted", &instance);
+    call.publish_instance_event("instance-metadata-template-deleted", &instance);
     reply::empty()
 }

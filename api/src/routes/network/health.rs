@@ -32,7 +32,7 @@ async fn get(call: HttpCall, name: String, listen: String) -> Reply {
     if balancer.health_check().is_none() || balancer.listen.is_ipv6() {
         return reply::sync(BalancerState::default());
     }
-    if let Some(node) = packet_path::better_placed(&call).await {
+    if let Some(node) = packet_path::member_with_ovn_access(&call).await {
         return Err(Error::Elsewhere(node));
     }
     let network = call.network(network.name.as_str())?;

@@ -13,10 +13,10 @@ use crate::reply::{self, Reply};
 /// Handles `GET /1.0/networks/{name}/state` of a logical network. A member without a southbound database forwards the
 /// request to one that has it.
 pub(crate) async fn state(call: &HttpCall, network: &Network) -> Reply {
-    if let Some(node) = better_placed(call).await {
+    if let Some(node) = member_with_ovn_access(call).await {
         match call.forward(node).await {
             Ok(answer) => return Ok(answer),
-            // The state known here is better than nothing.
+            // Fall back to the state that this member knows.
             Err(error) => tracing::debug!(%node, %error, "cannot forward the request: using local data"),
         }
     }
@@ -25,12 +25,12 @@ pub(crate) async fn state(call: &HttpCall, network: &Network) -> Reply {
     if let Some(ovn) = &mut state.ovn {
         ovn.chassis = seen.active.as_deref().map(|chassis| member(call, &seen, chassis)).unwrap_or_default();
     }
-    state.basalt_path = Some(way(call, network, &seen));
+    state.basalt_path = Some(build_path(call, network, &seen));
     reply::sync(state)
 }
 
 /// Returns another member that can query OVN, if this one cannot.
-pub(super) async fn better_placed(call: &HttpCall) -> Option<NodeId> {
+pub(super) async fn member_with_ovn_access(call: &HttpCall) -> Option<NodeId> {
     if call.who.from_member || call.ports.diagnostics.looks().await {
         return None;
     }
@@ -39,7 +39,7 @@ pub(super) async fn better_placed(call: &HttpCall) -> Option<NodeId> {
     others.find(|m| call.view.online(m.id)).map(|m| m.id)
 }
 
-fn way(call: &HttpCall, network: &Network, seen: &Seen) -> PacketPath {
+fn build_path(call: &HttpCall, network: &Network, seen: &Seen) -> PacketPath {
     let gateway = |chassis: &String| Gateway {
         location: member(call, seen, chassis),
         active: seen.active.as_ref() == Some(chassis),

@@ -43,30 +43,31 @@ pub(super) fn applied_routes() -> Vec<Route> {
     vec![route.returns::<BTreeMap<String, String>>()]
 }
 
-/// Returns the networks that this member cannot set up, or the guests that cannot follow, each with the reason.
+/// Returns the networks or guests to which this member failed to apply the state version, each with the reason.
 async fn applied(call: HttpCall, part: String, version: String) -> Reply {
     let version = version.parse().map_err(|why| Error::invalid("path", why))?;
-    let part = HostPart::named(&part).filter(|_| call.who.from_member);
+    let part = if call.who.from_member { HostPart::named(&part) } else { None };
     let part = part.ok_or_else(|| Error::NotFound("The requested path".into()))?;
     let applied = tokio::time::timeout(limit(part), call.applied_here(part, Version(version))).await;
     let mut errors = applied.unwrap_or_else(|_| Err("no answer".into())).map_err(Error::Unavailable)?;
-    // Restricted clients change only networks of their own projects, and learn nothing about others. Guests are another
-    // matter: the member that asks counts those that its client may not see.
+    // Restricted clients change only networks of their own projects, and must learn nothing about others. Guests are
+    // not filtered here: the requesting member reduces those that its client may not see to a count.
     errors.retain(|network, _| {
         let id = NetworkKey::try_from(network.clone());
-        let may_see = |id: NetworkKey| call.who.full() || !id.project.is_default() && call.who.sees(&id.project);
+        let may_see =
+            |id: NetworkKey| call.who.has_full_access() || !id.project.is_default() && call.who.sees(&id.project);
         part == HostPart::Guests || id.is_ok_and(may_see)
     });
     reply::sync(errors)
 }
 
-fn fact(name: &str, file: &str) -> Option<String> {
+fn read_attribute(name: &str, file: &str) -> Option<String> {
     let text = fs::read_to_string(Path::new(SYS).join(name).join(file)).ok()?;
     Some(text.trim().to_owned())
 }
 
 fn count(name: &str, file: &str) -> i64 {
-    fact(name, &format!("statistics/{file}")).and_then(|t| t.parse().ok()).unwrap_or(0)
+    read_attribute(name, &format!("statistics/{file}")).and_then(|t| t.parse().ok()).unwrap_or(0)
 }
 
 async fn get(call: HttpCall, name: String) -> Reply {
@@ -83,8 +84,10 @@ async fn get(call: HttpCall, name: String) -> Reply {
     };
     if host_interfaces().iter().any(|name| name == interface) {
         let mut state = of_interface(interface);
-        // The ports are those of guests of all projects, and interfaces of the host.
-        if let Some(bridge) = state.bridge.as_mut().filter(|_| !call.who.full()) {
+        // The ports of a bridge include the guests of all projects, and interfaces of the host.
+        if let Some(bridge) = &mut state.bridge
+            && !call.who.has_full_access()
+        {
             bridge.upper_devices.clear();
         }
         reply::sync(state)
@@ -95,7 +98,7 @@ async fn get(call: HttpCall, name: String) -> Reply {
 
 fn of_interface(name: &str) -> State {
     let nets = host::addresses(|interface| interface == name).into_iter();
-    let up = fact(name, "operstate").is_some_and(|s| s == "up" || s == "unknown");
+    let up = read_attribute(name, "operstate").is_some_and(|s| s == "up" || s == "unknown");
     State {
         addresses: nets.map(|net| render::address(net.addr(), net.prefix_len())).collect(),
         counters: Counters {
@@ -108,8 +111,8 @@ fn of_interface(name: &str) -> State {
             packets_dropped_outbound: count(name, "tx_dropped"),
             packets_dropped_inbound: count(name, "rx_dropped"),
         },
-        hwaddr: fact(name, "address").unwrap_or_default(),
-        mtu: fact(name, "mtu").and_then(|t| t.parse().ok()).unwrap_or(0),
+        hwaddr: read_attribute(name, "address").unwrap_or_default(),
+        mtu: read_attribute(name, "mtu").and_then(|t| t.parse().ok()).unwrap_or(0),
         state: if up { "up" } else { "down" }.into(),
         kind: if name == "lo" { "loopback" } else { "broadcast" }.into(),
         bridge: bridge(name),
@@ -118,14 +121,14 @@ fn of_interface(name: &str) -> State {
 }
 
 fn bridge(name: &str) -> Option<Bridge> {
-    let number = |file: &str| fact(name, &format!("bridge/{file}")).and_then(|t| t.parse().ok()).unwrap_or(0);
+    let number = |file: &str| read_attribute(name, &format!("bridge/{file}")).and_then(|t| t.parse().ok()).unwrap_or(0);
     let mut upper: Vec<String> = fs::read_dir(Path::new(SYS).join(name).join("brif"))
         .ok()?
         .filter_map(|e| e.ok()?.file_name().into_string().ok())
         .collect();
     upper.sort();
     Some(Bridge {
-        id: fact(name, "bridge/bridge_id")?,
+        id: read_attribute(name, "bridge/bridge_id")?,
         stp: number("stp_state") != 0,
         forward_delay: number("forward_delay"),
         vlan_default: number("default_pvid"),

@@ -52,7 +52,8 @@ async fn get(call: HttpCall) -> Reply {
         None => Error::invalid("instance", format!("{name} has no interface on a network of type ovn")),
     })?;
     let owner = instance.placement.owner().map(|(node, _)| node).filter(|node| *node != call.me());
-    if let Some(node) = owner.filter(|_| !call.who.from_member)
+    if let Some(node) = owner
+        && !call.who.from_member
         && !call.ports.diagnostics.traces().await
     {
         return Err(Error::Elsewhere(node));
@@ -60,7 +61,7 @@ async fn get(call: HttpCall) -> Reply {
     let question = Question { port: port.name(), network: port.network.number, to, payload, names: names(&call) };
     let mut trace = call.ports.diagnostics.trace(question).await?;
     trace.location = call.my_name();
-    if !call.who.full() {
+    if !call.who.has_full_access() {
         // The raw trace names interfaces of other projects.
         trace.raw = String::new();
     }

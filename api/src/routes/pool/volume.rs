@@ -74,7 +74,7 @@ pub(crate) fn routes() -> Vec<Route> {
     all.map(|route| route.under("/1.0/storage-pools/{name}/volumes").in_project().at_member()).collect()
 }
 
-/// Handles both paths. The member that handles the request owns the volume.
+/// Creates a volume, with or without `{kind}` in the path. The request is forwarded to the member that will own it.
 async fn post(call: HttpCall, place: Place) -> Outcome {
     let pool = call.pool(&place.name)?;
     call.on(owner::elsewhere(&call)?.unwrap_or_else(|| call.me()))?;

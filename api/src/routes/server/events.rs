@@ -41,7 +41,7 @@ struct Interest {
     kinds: BTreeSet<Kind>,
     /// `None` for all projects.
     projects: Option<BTreeSet<ProjectName>>,
-    /// Whether the listener also sees what belongs to no project.
+    /// Whether the listener also sees events that belong to no project.
     full: bool,
 }
 
@@ -64,7 +64,7 @@ impl Interest {
         if !source.starts_with("/1.0/network") {
             return false;
         }
-        // The URLs of forwards and other parts name what belongs to others.
+        // Only events of the network itself: the URLs of its forwards and other parts name objects of other projects.
         let name = source.strip_prefix("/1.0/networks/").and_then(|name| NetworkName::new(name).ok());
         let network = name.and_then(|name| view.networks.get(&NetworkKey::in_default(name)));
         projects
@@ -77,7 +77,7 @@ struct Listener {
     socket: WebSocket,
     /// Last version sent to a member's relay; `None` for a client, which gets only events.
     reported: Option<Version>,
-    /// The stream ends with it.
+    /// The stream ends when this lease ends.
     lease: Lease,
     who: Identity,
 }
@@ -98,7 +98,7 @@ impl Listener {
 
 /// Returns the text of an event. A tenant learns neither the names and addresses of other callers, nor the load of members.
 fn shown(event: &Published, who: &Identity) -> String {
-    if who.full() {
+    if who.has_full_access() {
         return event.text.to_string();
     }
     let mut shown: Value = serde_json::from_str(&event.text).unwrap_or_default();
@@ -122,8 +122,8 @@ async fn listen(call: HttpCall) -> Reply {
     let upgrade = WebSocketUpgrade::from_request_parts(&mut parts, &())
         .await
         .map_err(|e| Error::invalid("websocket", e.body_text()))?;
-    // A member subscribes to the events of this member; a client to those of all members, and it gets its response only
-    // once they flow.
+    // A member subscribes only to the events of this member. A client subscribes to those of all members, and gets its
+    // response only after the subscriptions are up.
     let everywhere = !call.who.from_member;
     let events = call.tasks.events.subscribe(everywhere);
     let listening = if everywhere { Some(call.api.relay.listen().await) } else { None };
@@ -148,11 +148,13 @@ fn interest(call: &HttpCall) -> Result<Interest, Error> {
         Some(words) => words.split(',').map(kind).collect::<Result<BTreeSet<_>, _>>()?,
     };
     // Logs are not for callers that see only some projects.
-    let kinds =
-        kinds.into_iter().filter(|k| call.who.full() || !matches!(k, Kind::Logging | Kind::NetworkAcl)).collect();
-    let all = call.flag("all-projects") && call.who.full();
+    let kinds = kinds
+        .into_iter()
+        .filter(|k| call.who.has_full_access() || !matches!(k, Kind::Logging | Kind::NetworkAcl))
+        .collect();
+    let all = call.flag("all-projects") && call.who.has_full_access();
     let projects = if all { None } else { Some(call.projects()?.into_iter().collect()) };
-    Ok(Interest { kinds, projects, full: call.who.full() })
+    Ok(Interest { kinds, projects, full: call.who.has_full_access() })
 }
 
 fn kind(word: &str) -> Result<Kind, Error> {

@@ -25,7 +25,7 @@ pub(super) async fn receive(
     let is_overwriting = upload.existing().is_some();
     let (complete, completed) = oneshot::channel();
     let (report, outcome) = oneshot::channel();
-    // This request is dropped when its client leaves, which must interrupt neither the commit nor the cleanup.
+    // Commit or discard in a separate task: this future is dropped if the client disconnects.
     let shutdown = spawner.shutdown().clone();
     spawner.spawn_to_end("api upload", async move {
         match shutdown.run_until_cancelled(completed).await {
@@ -48,7 +48,7 @@ pub(super) async fn receive(
         content.write_at(offset, piece).await.map_err(refused)?;
         offset += length;
     }
-    // If the task has ended, the next line says so.
+    // If the task has already ended, awaiting `outcome` reports that.
     let _ = complete.send(());
     let stopped = |_| Error::Unavailable("the member is stopping, and the file is unchanged: try again".into());
     outcome.await.map_err(stopped)?.map_err(refused)

@@ -14,9 +14,9 @@ pub(super) const STEP: u64 = 300;
 /// Seconds per point, and number of points.
 const SHAPES: [(u64, usize); 3] = [(STEP, 576), (3600, 840), (86_400, 400)];
 const MAGIC: &[u8; 8] = b"BASALTH1";
-/// Only pages that have changed are written.
-const PAGE: usize = 4096;
-/// More than any valid file has.
+/// Size of the pages in which the file is compared and written. Only changed pages are written.
+const PAGE_SIZE: usize = 4096;
+/// Limit for reading a file, larger than any valid archive.
 const MAX_SIZE: u64 = 1 << 16;
 
 #[derive(Debug)]
@@ -44,14 +44,16 @@ impl Archive {
         let mut archive = Archive::of(&old);
         change(&mut archive);
         let new = archive.encode();
-        if let Some(directory) = path.parent().filter(|_| old.is_empty()) {
+        if old.is_empty()
+            && let Some(directory) = path.parent()
+        {
             DirBuilder::new().recursive(true).mode(0o700).create(directory)?;
         }
         let is_whole = old.len() == new.len();
         let file = OpenOptions::new().write(true).create(true).truncate(!is_whole).open(path)?;
-        for (number, page) in new.chunks(PAGE).enumerate() {
-            if !is_whole || old.chunks(PAGE).nth(number) != Some(page) {
-                file.write_all_at(page, (number * PAGE) as u64)?;
+        for (number, page) in new.chunks(PAGE_SIZE).enumerate() {
+            if !is_whole || old.chunks(PAGE_SIZE).nth(number) != Some(page) {
+                file.write_all_at(page, (number * PAGE_SIZE) as u64)?;
             }
         }
         Ok(())

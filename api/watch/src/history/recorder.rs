@@ -18,9 +18,9 @@ use super::store::{Object, STEP, Store};
 use super::{blocking, seconds};
 
 /// Seconds for which a previous owner keeps the history of an instance, so that the new one can fetch it.
-const KEPT_FOR: u64 = 3600;
-/// Number of histories that one pass fetches from a member.
-const AT_ONCE: usize = 32;
+const RETENTION_SECS: u64 = 3600;
+/// Maximum number of histories that one pass fetches from a member.
+const MAX_FETCHES_PER_PASS: usize = 32;
 
 /// Asks other members for their history.
 #[async_trait]
@@ -38,7 +38,7 @@ pub struct Recorder {
     host: Option<(Instant, Counters)>,
     /// Instances whose history was fetched, each with its epoch at that time.
     fetched: BTreeMap<InstanceId, Epoch>,
-    /// Instances with a history here and another owner, and since when.
+    /// Instances that have a history here but another owner, each with the time at which that was first seen.
     departed: BTreeMap<InstanceId, u64>,
 }
 
@@ -106,7 +106,7 @@ impl Recorder {
             }
             let count = asked.entry(from).or_default();
             *count += 1;
-            (*count <= AT_ONCE).then_some((instance.id, epoch, from))
+            (*count <= MAX_FETCHES_PER_PASS).then_some((instance.id, epoch, from))
         };
         let wanted: Vec<_> = view.assigned_to(me).filter_map(missing).collect();
         let answers = join_all(wanted.iter().map(|(id, _, from)| self.others.history(*from, *id))).await;
@@ -135,7 +135,8 @@ impl Recorder {
             Object::Member => false,
             Object::Pool(name) => !view.pools.contains_key(name),
             Object::Instance(id) => view.instances.get(id).is_none_or(|instance| {
-                !instance.placement.concerns(me) && self.departed.get(id).is_some_and(|since| now >= since + KEPT_FOR)
+                !instance.placement.concerns(me)
+                    && self.departed.get(id).is_some_and(|since| now >= since + RETENTION_SECS)
             }),
         };
         objects.retain(|object| is_obsolete(view, object));

@@ -20,16 +20,16 @@ use tokio::time::{Instant, sleep_until};
 use super::{difference, row};
 
 /// Shortest time between two frames.
-const PAUSE: Duration = Duration::from_millis(250);
+const MIN_FRAME_INTERVAL: Duration = Duration::from_millis(250);
 /// Interval at which the members are asked for their samples.
-const USAGE: Duration = Duration::from_secs(10);
-/// Shorter interval while a guest that has just started has no address, and how long it applies. In a large cluster, the
-/// interval is this many times as long as the last round took.
-const EARLY: Duration = Duration::from_secs(1);
-const EARLY_FOR: Duration = Duration::from_secs(30);
-const EARLY_REST: u32 = 50;
+const SAMPLE_INTERVAL: Duration = Duration::from_secs(10);
+/// Shorter sampling interval while a newly started guest has no address, and how long it applies. In a large cluster,
+/// the interval is at least the duration of the last round times the factor.
+const STARTUP_SAMPLE_INTERVAL: Duration = Duration::from_secs(1);
+const STARTUP_PERIOD: Duration = Duration::from_secs(30);
+const STARTUP_BACKOFF_FACTOR: u32 = 50;
 /// Interval at which the contact with the leader is checked. Losing it does not change the state.
-const CONTACT: Duration = Duration::from_secs(1);
+const CONTACT_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The table at one moment. Cheap to clone.
 #[derive(Debug, Clone, Default)]
@@ -59,9 +59,9 @@ pub(super) async fn run(service: Arc<Service>, frames: watch::Sender<Option<Fram
     let mut feed = Feed::new(service.latest(), &service.tasks.cluster.standing(), &samples);
     drop(samples);
     frames.send_replace(Some(feed.frame.clone()));
-    let mut earliest = Instant::now() + PAUSE;
+    let mut earliest = Instant::now() + MIN_FRAME_INTERVAL;
     let mut gathering: Option<BoxFuture<'_, Samples>> = None;
-    let mut contact = tokio::time::interval(CONTACT);
+    let mut contact = tokio::time::interval(CONTACT_CHECK_INTERVAL);
     contact.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
     loop {
         let version = feed.view.version;
@@ -84,7 +84,7 @@ pub(super) async fn run(service: Arc<Service>, frames: watch::Sender<Option<Fram
             () = changed => {
                 feed.follow(service.latest(), &service.tasks.cluster.standing());
                 frames.send_replace(Some(feed.frame.clone()));
-                earliest = Instant::now() + PAUSE;
+                earliest = Instant::now() + MIN_FRAME_INTERVAL;
             }
         }
     }
@@ -94,10 +94,10 @@ struct Feed {
     /// The state that `frame` shows.
     view: StateView,
     frame: Frame,
-    /// Of all guests with a sample.
+    /// Addresses of all guests that have a sample.
     addresses: BTreeMap<InstanceId, Vec<String>>,
     copies: Copies,
-    /// Whether `frame` is that of a member without a quorum.
+    /// Whether `frame` was rendered while this member had no quorum.
     is_cut_off: bool,
     /// Rows whose addresses have changed, or whose verdicts may have.
     outdated: BTreeSet<InstanceId>,
@@ -138,10 +138,11 @@ impl Feed {
         let addresses: BTreeMap<_, _> = live.iter().map(|(id, live)| (*id, row::addresses(live))).collect();
         let both = addresses.keys().chain(self.addresses.keys());
         self.outdated.extend(both.filter(|id| addresses.get(id) != self.addresses.get(id)));
-        self.starting.retain(|id, since| since.elapsed() < EARLY_FOR && addresses.get(id).is_none_or(Vec::is_empty));
+        self.starting
+            .retain(|id, since| since.elapsed() < STARTUP_PERIOD && addresses.get(id).is_none_or(Vec::is_empty));
         self.addresses = addresses;
         let now = Instant::now();
-        self.early_due = now + EARLY.max(took.saturating_mul(EARLY_REST));
+        self.early_due = now + STARTUP_SAMPLE_INTERVAL.max(took.saturating_mul(STARTUP_BACKOFF_FACTOR));
         if now >= self.usage_due {
             // Verdicts also change with the time, and with the ages of copies.
             let is_protected = |row: &Row| row.protection.verdicts().iter().any(|(_, found)| found.level != Level::Off);
@@ -150,7 +151,7 @@ impl Feed {
             let ids: BTreeSet<&InstanceId> = live.keys().chain(copies.keys()).collect();
             let usage = ids.into_iter().map(|id| (*id, row::usage(*id, live.get(id), standby_age(copies, *id))));
             self.frame.usage = Arc::new(usage.collect());
-            self.usage_due = now + USAGE;
+            self.usage_due = now + SAMPLE_INTERVAL;
         }
         self.has_news = true;
     }
@@ -183,7 +184,8 @@ impl Feed {
             }
             self.frame.rows.insert(id, Arc::new((instance.project.clone(), row)));
         }
-        (self.view, self.has_news) = (view, false);
+        self.view = view;
+        self.has_news = false;
     }
 }
 
@@ -191,7 +193,8 @@ impl Feed {
 fn affected(old: &StateView, new: &StateView) -> BTreeSet<InstanceId> {
     let same_member = |a: &Member, b: &Member| (&a.name, a.health) == (&b.name, b.health);
     let same_members = difference::keys(&old.members, &new.members, same_member).is_empty();
-    let Some(mut ids) = new.instances.changed_since(&old.instances).filter(|_| same_members) else {
+    let changed = if same_members { new.instances.changed_since(&old.instances) } else { None };
+    let Some(mut ids) = changed else {
         return old.instances.keys().chain(new.instances.keys()).copied().collect();
     };
     // The list of changed instances does not cover these tables.

@@ -15,9 +15,9 @@ use super::feed::Frame;
 use super::{Frames, difference};
 
 /// Longest time without a message.
-const HEARTBEAT: Duration = Duration::from_secs(5);
+const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(5);
 /// Interval at which the member's contact with the leader is checked. Losing it does not change the state.
-const CONTACT: Duration = Duration::from_millis(500);
+const CONTACT_CHECK_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Produces the messages for one connection.
 #[derive(Debug)]
@@ -29,7 +29,7 @@ pub struct Listener {
     frames: Frames,
     /// Lets later listeners find the feed.
     _shared: Arc<Frames>,
-    /// What the caller knows; `None` before the snapshot.
+    /// The frame that the caller has received; `None` before the snapshot.
     known: Option<Frame>,
     /// When the last message was made, and its `stale` and `quorum`.
     last: (Instant, [bool; 2]),
@@ -57,11 +57,11 @@ impl Listener {
             self.known = Some(frame);
             let contact = [message.stale, message.quorum];
             // Changes in other projects must not cause a message.
-            if message.kind != "heartbeat" || contact != self.last.1 || self.last.0.elapsed() >= HEARTBEAT {
+            if message.kind != "heartbeat" || contact != self.last.1 || self.last.0.elapsed() >= HEARTBEAT_INTERVAL {
                 self.last = (Instant::now(), contact);
                 return Some(message);
             }
-            if let Ok(Err(_)) = timeout(CONTACT, self.frames.changed()).await {
+            if let Ok(Err(_)) = timeout(CONTACT_CHECK_INTERVAL, self.frames.changed()).await {
                 return None;
             }
         }
@@ -72,7 +72,7 @@ impl Listener {
         (self.project.as_ref().is_none_or(|only| only == project) && self.who.sees(project)).then_some(row)
     }
 
-    /// Returns what the caller does not know of `frame`.
+    /// Returns the message with the differences between `frame` and the frame that the caller has received.
     fn message(&self, frame: &Frame) -> Message {
         let known = self.known.clone().unwrap_or_default();
         let mut rows = Vec::new();
@@ -108,7 +108,7 @@ impl Listener {
 
     /// Hides from tenants why a backup has failed: the reason may name paths and servers of the provider.
     fn shown(&self, mut row: Row) -> Row {
-        let backup = row.backup.as_mut().filter(|_| !self.who.full());
+        let backup = if self.who.has_full_access() { None } else { row.backup.as_mut() };
         let errors = backup.into_iter().flat_map(|backup| [&mut backup.error, &mut backup.trial_error]);
         for error in errors.filter(|error| !error.is_empty()) {
             *error = "it has failed: contact the cluster administrators".into();

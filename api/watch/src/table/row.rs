@@ -9,7 +9,7 @@ use basalt_types::operation::Status;
 use basalt_types::protection::Protection;
 use basalt_types::watch::{Backup, Row, Usage};
 
-/// A guest can give itself any number of addresses.
+/// Maximum number of addresses in a row. A guest can give itself any number.
 const MAX_ADDRESSES: usize = 16;
 
 /// Renders an instance. `addresses` is `None` if there is no sample of its guest.
@@ -37,7 +37,7 @@ pub(super) fn row(
         description: spec.description.clone(),
         ephemeral: spec.ephemeral,
         created_at: clock::text(instance.created_at),
-        addresses: addresses.filter(|_| runs).cloned().unwrap_or_default(),
+        addresses: if runs { addresses.cloned().unwrap_or_default() } else { Vec::new() },
         tags: tags.filter(|tag| !tag.is_empty()).map(str::to_owned).collect(),
         limits_cpu: value(keys::LIMITS_CPU.name()).into(),
         limits_memory: value(keys::LIMITS_MEMORY.name()).into(),
@@ -86,7 +86,7 @@ fn activity(instance: &Instance) -> &'static str {
         (_, Placement::Moving(_)) => "moving",
         (_, Placement::Unplaced { refused: Some(_) }) => "",
         _ if instance.settled() => "",
-        _ if !instance.made() => "creating",
+        _ if !instance.has_root_volume() => "creating",
         (Intent::Running, _) if instance.phase() == Some(Phase::Running) => "restarting",
         (Intent::Running, _) => "starting",
         (Intent::Frozen, _) => "freezing",
@@ -122,7 +122,8 @@ fn backup(view: &StateView, instance: &Instance) -> Option<Backup> {
 /// Returns the global addresses of a guest, IPv4 first.
 pub(super) fn addresses(live: &LiveState) -> Vec<String> {
     let mut interfaces: Vec<_> = live.interfaces.iter().collect();
-    // Those of its devices come before the ones that the guest has created, such as a bridge for its own containers.
+    // Interfaces of configured devices come before those that the guest has created, such as a bridge for its own
+    // containers.
     interfaces.sort_by_key(|interface| interface.host_name.is_empty());
     let all = interfaces.into_iter().flat_map(|interface| &interface.addresses);
     let all = all.map(|(ip, prefix)| render::address(*ip, *prefix));

@@ -1,4 +1,4 @@
-//! Disks, byte by byte.
+//! Transfers disks as raw byte streams.
 
 use std::io::{self, SeekFrom};
 
@@ -9,8 +9,8 @@ use tokio::io::{AsyncSeekExt, AsyncWriteExt};
 
 use super::socket::{Message, Socket, closed, pass_out};
 
-/// Holes are made in multiples of this.
-const HOLE: usize = 4096;
+/// Granularity of holes, in bytes.
+const HOLE_SIZE: usize = 4096;
 
 /// Sends a whole disk. `notify` counts the bytes.
 pub async fn send(socket: &mut Socket, disk: File, notify: &(dyn Fn(u64) + Sync)) -> io::Result<()> {
@@ -18,11 +18,11 @@ pub async fn send(socket: &mut Socket, disk: File, notify: &(dyn Fn(u64) + Sync)
 }
 
 /// Writes what the other side sends to an empty disk, and leaves holes for zeros. Returns the number of bytes; more than
-/// `most` are an error. `notify` counts them.
+/// `max_size` are an error. `notify` counts them.
 pub async fn receive(
     socket: &mut Socket,
     disk: &mut File,
-    most: u64,
+    max_size: u64,
     notify: &(dyn Fn(u64) + Sync),
 ) -> io::Result<u64> {
     let mut length = 0;
@@ -31,10 +31,10 @@ pub async fn receive(
             Message::End => break,
             Message::Bytes(piece) => piece,
         };
-        if most.saturating_sub(length) < piece.len() as u64 {
+        if max_size.saturating_sub(length) < piece.len() as u64 {
             return Err(bad("is larger than the disk"));
         }
-        for part in piece.chunks(HOLE) {
+        for part in piece.chunks(HOLE_SIZE) {
             if part.iter().any(|byte| *byte != 0) {
                 disk.seek(SeekFrom::Start(length)).await?;
                 disk.write_all(part).await?;
@@ -62,7 +62,7 @@ mod tests {
         data[(2 << 20) + 1] = 2;
         std::fs::write(&from, &data).unwrap();
         std::fs::File::create(&to).unwrap().set_len(data.len() as u64).unwrap();
-        for (most, fits) in [(data.len() as u64, true), (2 << 20, false)] {
+        for (max_size, fits) in [(data.len() as u64, true), (2 << 20, false)] {
             let (mut near, mut far) = pair();
             let disk = File::open(&from).await.unwrap();
             let mut copy = File::options().write(true).open(&to).await.unwrap();
@@ -73,7 +73,7 @@ mod tests {
                     sent
                 },
                 async {
-                    let received = receive(&mut far, &mut copy, most, &|_| ()).await;
+                    let received = receive(&mut far, &mut copy, max_size, &|_| ()).await;
                     drop(far);
                     received
                 },

@@ -4,8 +4,8 @@
 //!  source  rsync SRC/ host:/ -e PROGRAM                    target  rsync --server . DST/
 //!            PROGRAM's input and output <--- fs socket ---> input and output
 //! ```
-//! rsync believes that it talks to another host, through [`CONNECT`]. Both sides have to pass it the
-//! same options. What the target's rsync can reach is up to its caller, as it does what the source says.
+//! rsync uses [`CONNECT`] as its remote shell. Both sides must pass the same options. The target's rsync obeys the
+//! source, so its caller must confine it.
 
 use std::io;
 
@@ -14,23 +14,23 @@ use tokio::io::{AsyncRead, AsyncWrite};
 use super::header::Features;
 use super::socket::{Socket, pass_in, pass_out};
 
-/// The program.
+/// Name of the rsync executable.
 pub const PROGRAM: &str = "rsync";
-/// Labels belong to the host.
+/// SELinux labels are specific to the host, so they are not transferred.
 const WITHOUT_LABELS: &str = "--filter=-x security.selinux";
-/// What the other servers begin with. Its letters stand for owners, links, devices, times and so on; those after `e.`
-/// indicate what the protocol may use.
-const SERVER: [&str; 7] =
+/// The options that LXD and Incus pass to the receiving rsync. The letters preserve owners, links, devices, times and
+/// so on; those after `e.` are protocol capabilities.
+const SERVER_OPTIONS: [&str; 7] =
     ["--server", "-vlogDtpre.iLsfx", "--numeric-ids", "--devices", "--partial", "--sparse", "--modify-window=-1"];
-/// The same for the client's side.
-const CLIENT: [&str; 5] = ["-ar", "--devices", "--numeric-ids", "--partial", "--sparse"];
-/// The program between the sending rsync and the socket, whose two directions are open as files 3 and 4. It ends with the
-/// one from the target: rsync waits for it before it closes the other one.
+/// The matching options of the sending rsync.
+const CLIENT_OPTIONS: [&str; 5] = ["-ar", "--devices", "--numeric-ids", "--partial", "--sparse"];
+/// The remote shell that relays between the sending rsync and the socket, whose two directions are descriptors 3 and 4.
+/// It exits when the stream from the target ends: rsync waits for that before it closes the other direction.
 pub const CONNECT: &str = "sh -c 'exec 9<&0; cat <&9 >&4 & exec cat <&3' sh";
-/// Some files have vanished while they were read.
-const VANISHED: i32 = 24;
+/// Exit code of rsync if source files vanished during the transfer.
+const EXIT_FILES_VANISHED: i32 = 24;
 
-fn agreed(features: Features) -> Vec<String> {
+fn negotiated_options(features: Features) -> Vec<String> {
     let mut options = Vec::new();
     if features.xattrs == Some(true) {
         options.extend(["--xattrs", WITHOUT_LABELS]);
@@ -43,27 +43,28 @@ fn agreed(features: Features) -> Vec<String> {
 
 /// Returns the arguments for sending the directory.
 pub fn sender(features: Features, directory: &str) -> Vec<String> {
-    let options = CLIENT.map(str::to_owned).into_iter().chain(agreed(features));
-    // The target knows where to put it.
+    let options = CLIENT_OPTIONS.map(str::to_owned).into_iter().chain(negotiated_options(features));
+    // The destination is a placeholder: the target chooses the real path.
     options.chain([directory, "localhost:/tmp/foo", "-e", CONNECT].map(str::to_owned)).collect()
 }
 
 /// Returns the arguments for receiving into the directory.
 pub fn receiver(features: Features, directory: &str) -> Vec<String> {
-    let options = SERVER.map(str::to_owned).into_iter().chain(agreed(features));
+    let options = SERVER_OPTIONS.map(str::to_owned).into_iter().chain(negotiated_options(features));
     options.chain([".".to_owned(), directory.to_owned()]).collect()
 }
 
-/// Whether rsync has done its work, by its exit code. A guest that runs deletes files while they are sent.
-pub fn is_good(code: Option<i32>, runs: bool) -> bool {
-    code == Some(0) || runs && code == Some(VANISHED)
+/// Whether an exit code of rsync means success. A running guest may delete files while they are sent.
+pub fn is_success(code: Option<i32>, runs: bool) -> bool {
+    code == Some(0) || runs && code == Some(EXIT_FILES_VANISHED)
 }
 
-/// Connects the output and the input of a program with the other side, until both have ended. `notify` counts the bytes in the
-/// direction of the target.
+/// Relays a program's output and input over the socket until both streams end. `notify` counts the bytes that flow to
+/// the target.
 pub async fn connect(
     socket: &mut Socket,
-    (output, input): (impl AsyncRead + Unpin, impl AsyncWrite + Unpin),
+    output: impl AsyncRead + Unpin,
+    input: impl AsyncWrite + Unpin,
     is_source: bool,
     notify: &(dyn Fn(u64) + Sync),
 ) -> io::Result<()> {
@@ -97,8 +98,8 @@ mod tests {
 
     #[test]
     fn files_may_vanish_while_a_guest_runs() {
-        assert!(is_good(Some(0), false) && is_good(Some(24), true));
-        assert!(!is_good(Some(24), false) && !is_good(Some(23), true) && !is_good(None, true));
+        assert!(is_success(Some(0), false) && is_success(Some(24), true));
+        assert!(!is_success(Some(24), false) && !is_success(Some(23), true) && !is_success(None, true));
     }
 
     #[tokio::test]
@@ -109,8 +110,8 @@ mod tests {
         let mut heard = Vec::new();
         let mut reported = Vec::new();
         let (sent, received) = tokio::join!(
-            connect(&mut near, (&question[..], &mut reported), true, &|_| ()),
-            connect(&mut far, (&answer[..], &mut heard), false, &|_| ()),
+            connect(&mut near, &question[..], &mut reported, true, &|_| ()),
+            connect(&mut far, &answer[..], &mut heard, false, &|_| ()),
         );
         sent.and(received).unwrap();
         assert!(heard == question && reported == answer);

@@ -11,22 +11,22 @@ use prost::Message as _;
 
 use super::socket::{Message, Socket, closed};
 
-/// A copy of a container that runs, but whose memory stays behind: its files are sent twice.
-const RUNS: i32 = 2;
+/// Value of [`Header::memory`] for a running container that is copied without its memory: its files are sent twice.
+const CONTAINER_RUNNING: i32 = 2;
 /// Version of the index that follows.
-const INDEX: u32 = 1;
+const INDEX_VERSION: u32 = 1;
 
 /// How a volume is transferred.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Form {
     /// A tree of files, by rsync. Every server can do that.
     Files,
-    /// A disk, byte by byte. That of a virtual machine comes after its small files, by rsync.
+    /// A raw disk image. For a virtual machine, rsync first sends the metadata files.
     Disk,
 }
 
 impl Form {
-    /// Its number in a header. Others are the formats of file systems.
+    /// The number of this form in a header. Other numbers denote native file system streams.
     fn number(self) -> i32 {
         match self {
             Form::Files => 0,
@@ -44,19 +44,19 @@ pub struct Header {
     /// How the guest's memory is transferred, if it is running.
     #[prost(int32, optional, tag = "2")]
     pub memory: Option<i32>,
-    /// By how much the owners of files are shifted at the source.
+    /// The ID mapping by which file owners are shifted on the source's disk.
     #[prost(message, repeated, tag = "3")]
     pub owners: Vec<Shift>,
     /// Names of the snapshots that can be sent, or that are wanted, oldest first.
     #[prost(string, repeated, tag = "4")]
     pub names: Vec<String>,
-    /// The same snapshots.
+    /// Details of the snapshots in `names`.
     #[prost(message, repeated, tag = "5")]
     pub snapshots: Vec<Snapshot>,
-    /// Whether parts of the memory are sent ahead.
+    /// Whether memory is precopied.
     #[prost(bool, optional, tag = "7")]
     pub memory_ahead: Option<bool>,
-    /// What both rsyncs can do.
+    /// The supported rsync features.
     #[prost(message, optional, tag = "8")]
     pub rsync: Option<Features>,
     /// Whether the target has the volume already.
@@ -76,10 +76,10 @@ pub struct Header {
 /// A range of owner ids.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct Shift {
-    /// Whether it is for users.
+    /// Whether the range maps user ids.
     #[prost(bool, required, tag = "1")]
     pub users: bool,
-    /// Whether it is for groups.
+    /// Whether the range maps group ids.
     #[prost(bool, required, tag = "2")]
     pub groups: bool,
     /// First id on disk.
@@ -99,7 +99,7 @@ pub struct Snapshot {
     /// Its name, without that of the instance or volume.
     #[prost(string, required, tag = "1")]
     pub name: String,
-    /// Keys of the instance itself, or of the volume.
+    /// Configuration of the instance, without its profiles, or of the volume.
     #[prost(message, repeated, tag = "2")]
     pub config: Vec<Pair>,
     /// Names of profiles.
@@ -117,13 +117,13 @@ pub struct Snapshot {
     /// Whether it has the guest's memory.
     #[prost(bool, required, tag = "7")]
     pub stateful: bool,
-    /// Seconds since 1970 for instances, nanoseconds for volumes. LXD says 0 for volumes.
+    /// Creation time since 1970: in seconds for instances, in nanoseconds for volumes. LXD sends 0 for volumes.
     #[prost(int64, optional, tag = "8")]
     pub created: Option<i64>,
     /// Last use of the instance, in seconds.
     #[prost(int64, optional, tag = "9")]
     pub used: Option<i64>,
-    /// For instances, in seconds. For volumes it means nothing.
+    /// Expiry time, in seconds for instances. Unused for volumes.
     #[prost(int64, optional, tag = "10")]
     pub expires: Option<i64>,
     /// Basalt only: the exact time of an instance's snapshot, in microseconds since 1970. It tells apart two snapshots that
@@ -135,10 +135,8 @@ pub struct Snapshot {
 /// A key with its value.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct Pair {
-    /// The key.
     #[prost(string, required, tag = "1")]
     pub key: String,
-    /// Its value.
     #[prost(string, required, tag = "2")]
     pub value: String,
 }
@@ -146,15 +144,13 @@ pub struct Pair {
 /// A device.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct Device {
-    /// Its name.
     #[prost(string, required, tag = "1")]
     pub name: String,
-    /// Its properties.
     #[prost(message, repeated, tag = "2")]
     pub config: Vec<Pair>,
 }
 
-/// What both sides do with rsync. Each of them passes the same options to it, or the two do not understand each other.
+/// Optional rsync features. Both sides must pass the same options, or the two rsync processes cannot communicate.
 #[derive(Clone, Copy, PartialEq, Eq, prost::Message)]
 pub struct Features {
     /// Extended attributes are sent.
@@ -166,7 +162,7 @@ pub struct Features {
     /// Data are compressed.
     #[prost(bool, optional, tag = "3")]
     pub compress: Option<bool>,
-    /// The target may answer. All servers since 2018 do.
+    /// The target may send on the socket, too. All servers since 2018 support this.
     #[prost(bool, optional, tag = "4")]
     pub answers: Option<bool>,
 }
@@ -191,7 +187,7 @@ pub struct Offer {
     pub snapshots: Vec<String>,
 }
 
-/// Says at the end whether the copy was successful, or before that why it was not.
+/// The final result of a copy. A failure may be sent at any time.
 #[derive(Clone, PartialEq, Eq, prost::Message)]
 pub struct Verdict {
     /// Whether the target has everything.
@@ -210,10 +206,10 @@ impl Verdict {
 }
 
 impl Features {
-    /// For trees: all but compression, which costs more time than it saves in most networks.
+    /// Features for file trees: all but compression, which costs more time than it saves in most networks.
     const FILES: Features =
         Features { xattrs: Some(true), delete: Some(true), compress: Some(false), answers: Some(true) };
-    /// For the small files of virtual machines: the other servers agree on nothing there, whatever they say.
+    /// Features for a VM's metadata files: LXD and Incus use none there, whatever their header announces.
     const NONE: Features =
         Features { xattrs: Some(false), delete: Some(false), compress: Some(false), answers: Some(false) };
 
@@ -224,7 +220,7 @@ impl Features {
         }
     }
 
-    /// Returns what both sides can do.
+    /// Returns the features that both sides support.
     fn common(self, other: Option<Features>) -> Self {
         let other = other.unwrap_or(Self::NONE);
         let both = |one: Option<bool>, other: Option<bool>| Some(one == Some(true) && other == Some(true));
@@ -259,14 +255,14 @@ impl Header {
             snapshots,
             memory_ahead: Some(false),
             rsync: Some(Features::of(form)),
-            index: Some(INDEX),
+            index: Some(INDEX_VERSION),
             ..Header::default()
         }
     }
 
-    /// Says that the guest runs meanwhile.
+    /// Marks the offer as that of a running guest.
     pub fn while_running(self) -> Self {
-        Header { memory: Some(RUNS), ..self }
+        Header { memory: Some(CONTAINER_RUNNING), ..self }
     }
 
     /// The answer of a target that wants these snapshots.
@@ -275,14 +271,14 @@ impl Header {
         let known = self.snapshots.len() == self.names.len();
         Header {
             form: form.number(),
-            memory: self.memory.filter(|memory| *memory == RUNS),
+            memory: self.memory.filter(|memory| *memory == CONTAINER_RUNNING),
             names: all.clone().map(|(_, name)| name.clone()).collect(),
-            snapshots: all.filter(|_| known).map(|(at, _)| self.snapshots[at].clone()).collect(),
+            snapshots: if known { all.map(|(at, _)| self.snapshots[at].clone()).collect() } else { Vec::new() },
             memory_ahead: Some(false),
             rsync: Some(Features::of(form).common(self.rsync)),
             refresh: Some(refresh),
             size: self.size,
-            index: Some(self.index.unwrap_or_default().min(INDEX)),
+            index: Some(self.index.unwrap_or_default().min(INDEX_VERSION)),
             ..Header::default()
         }
     }
@@ -293,11 +289,11 @@ impl Header {
     }
 
     /// Whether the files are sent once more at the end, as the guest runs.
-    pub fn comes_twice(&self) -> bool {
-        self.memory == Some(RUNS) && self.form == Form::Files.number()
+    pub fn sends_files_twice(&self) -> bool {
+        self.memory == Some(CONTAINER_RUNNING) && self.form == Form::Files.number()
     }
 
-    /// What both sides do with rsync, if this is the answer to an offer for `form`.
+    /// Returns the negotiated rsync features. `self` is the answer to an offer for `form`.
     pub fn features(&self, form: Form) -> Features {
         Features::of(form).common(self.rsync)
     }
@@ -308,10 +304,7 @@ impl Header {
         self.session.as_ref().filter(known)
     }
 
-    /// Checks an answer to an offer for `form`.
-    ///
-    /// # Errors
-    /// The other side wants something that was not offered.
+    /// Checks that this answer requests only the form and the snapshots that were offered.
     pub fn check(&self, offer: &Header, form: Form) -> io::Result<()> {
         if self.form == form.number() && self.names.iter().all(|name| offer.names.contains(name)) {
             Ok(())
@@ -341,10 +334,7 @@ pub async fn receive(control: &mut Socket) -> io::Result<Header> {
     }
 }
 
-/// Waits for what the other side says at the end. `None` if it only closes the connection, as LXD does.
-///
-/// # Errors
-/// The connection is lost.
+/// Waits for the other side's verdict. Returns `None` if it only closes the connection, as LXD does.
 pub async fn verdict(control: &mut Socket) -> io::Result<Option<Verdict>> {
     match control.receive().await? {
         None => Ok(None),

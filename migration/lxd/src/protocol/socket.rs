@@ -9,8 +9,8 @@ use bytes::{Bytes, BytesMut};
 use futures_util::{Sink, SinkExt, Stream, StreamExt};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 
-/// Bytes that are read at once. The other servers send such pieces, too.
-const PIECE: usize = 64 << 10;
+/// Bytes per read and per message. LXD and Incus use similar chunks.
+const CHUNK_SIZE: usize = 64 << 10;
 
 /// One message.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -21,9 +21,9 @@ pub enum Message {
     End,
 }
 
-/// Takes messages to the other side.
+/// The sending half of a socket.
 pub type Out = Pin<Box<dyn Sink<Message, Error = io::Error> + Send>>;
-/// Brings messages from the other side. It ends when the socket is closed, and may be asked again after that.
+/// The receiving half of a socket. It ends when the socket is closed, and may be polled again after that.
 pub type In = Pin<Box<dyn Stream<Item = io::Result<Message>> + Send>>;
 
 /// Both directions of a socket.
@@ -57,13 +57,13 @@ impl Socket {
         self.send(Message::End).await
     }
 
-    /// Returns all bytes up to the next end; more than `most` are an error.
-    pub async fn receive_text(&mut self, most: usize) -> io::Result<Bytes> {
+    /// Returns all bytes up to the next [`Message::End`]. More than `max_size` bytes are an error.
+    pub async fn receive_text(&mut self, max_size: usize) -> io::Result<Bytes> {
         let mut text = BytesMut::new();
         loop {
             match self.receive().await?.ok_or_else(closed)? {
                 Message::End => return Ok(text.freeze()),
-                Message::Bytes(piece) if text.len() + piece.len() > most => return Err(bad("is too long")),
+                Message::Bytes(piece) if text.len() + piece.len() > max_size => return Err(bad("is too long")),
                 Message::Bytes(piece) => text.extend_from_slice(&piece),
             }
         }
@@ -71,7 +71,7 @@ impl Socket {
 
     /// Signals the end of the stream to the other side.
     pub async fn close(&mut self) {
-        // It may have closed the socket before.
+        // The other side may have closed the socket already.
         let _ = self.out.close().await;
     }
 }
@@ -81,7 +81,7 @@ pub(super) fn closed() -> io::Error {
     io::Error::new(io::ErrorKind::UnexpectedEof, "the other server closed the connection")
 }
 
-/// Sends all that `from` has as one stream. `notify` counts the bytes.
+/// Sends the whole content of `from` as one stream. `notify` counts the bytes.
 pub async fn pass_out(
     mut from: impl AsyncRead + Unpin,
     out: &mut Out,
@@ -89,7 +89,7 @@ pub async fn pass_out(
 ) -> io::Result<()> {
     let mut piece = BytesMut::new();
     loop {
-        piece.reserve(PIECE);
+        piece.reserve(CHUNK_SIZE);
         if from.read_buf(&mut piece).await? == 0 {
             return out.send(Message::End).await;
         }
@@ -98,8 +98,8 @@ pub async fn pass_out(
     }
 }
 
-/// Writes one stream to `to`, and ends that. The stream is read to its end, even if nobody takes it any more. `notify` counts
-/// the bytes.
+/// Writes one stream to `to`, then shuts `to` down. The stream is drained even after a write fails. `notify` counts the
+/// bytes.
 pub async fn pass_in(input: &mut In, mut to: impl AsyncWrite + Unpin, notify: &(dyn Fn(u64) + Sync)) -> io::Result<()> {
     let mut is_open = true;
     loop {
@@ -107,7 +107,7 @@ pub async fn pass_in(input: &mut In, mut to: impl AsyncWrite + Unpin, notify: &(
             Message::End => break,
             Message::Bytes(piece) => {
                 notify(piece.len() as u64);
-                // Why a program has ended is in its status.
+                // A write error is ignored: the program's exit status has the cause.
                 is_open = is_open && to.write_all(&piece).await.is_ok();
             }
         }
@@ -129,7 +129,7 @@ pub(crate) fn pair() -> (Socket, Socket) {
             futures_util::stream::unfold(receiver, |mut receiver| async move {
                 Some((Ok(receiver.recv().await?), receiver))
             })
-            // As websockets do, it stays at its end.
+            // Like a websocket, the stream keeps returning `None` after its end.
             .fuse(),
         ),
     };

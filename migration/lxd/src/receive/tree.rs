@@ -1,7 +1,7 @@
 //! Receives a tree with rsync.
 //!
 //! ```text
-//!  rsync sees     /volume/              <volume>/.arriving    what lies beside the root: most of it is of no use here
+//!  rsync sees     /volume/              <volume>/.arriving    files next to the root; most are discarded
 //!                 /volume/rootfs/       <volume>/rootfs
 //! ```
 //! A storage volume is only the second directory, as `/volume`.
@@ -23,14 +23,14 @@ use crate::protocol::header::Features;
 use crate::protocol::{Socket, files};
 use crate::rsync_failed;
 
-const BESIDE: &str = ".arriving";
+const STAGING_DIRECTORY: &str = ".arriving";
 const METADATA: &str = "metadata.yaml";
 const TEMPLATES: &str = "templates";
-/// Largest of these files in bytes, and most templates. Images have the same limits.
-const LARGEST: u64 = 4 << 20;
-const MOST: usize = 1000;
+/// Size limit of a metadata file in bytes, and limit on the number of templates. Images have the same limits.
+const MAX_FILE_SIZE: u64 = 4 << 20;
+const MAX_FILES: usize = 1000;
 
-/// Makes the state equal to the tree that the other side sends next.
+/// Receives the next tree from the other side into the attached volume.
 pub(super) async fn receive(
     rsync: &Rsync,
     socket: &mut Socket,
@@ -44,21 +44,21 @@ pub(super) async fn receive(
         Attached::Directory(root) => Some(root.path.clone()),
         Attached::Device { .. } => None,
     };
-    let beside = volume.join(BESIDE);
+    let staging = volume.join(STAGING_DIRECTORY);
     let parts = match (payload_kind, root) {
         (PayloadKind::Files | PayloadKind::Disk, Some(root)) => vec![(String::new(), root)],
         (_, root) => {
-            in_directory(&volume, clear).await?;
-            tokio::fs::create_dir(&beside).await.map_err(|error| failed(&error))?;
+            in_directory(&volume, remove_staging).await?;
+            tokio::fs::create_dir(&staging).await.map_err(|error| failed(&error))?;
             let root = root.map(|root| ("rootfs".to_owned(), root));
-            std::iter::once((String::new(), beside.clone())).chain(root).collect()
+            std::iter::once((String::new(), staging.clone())).chain(root).collect()
         }
     };
-    let is_instance = parts.first().is_some_and(|(_, path)| *path == beside);
+    let is_instance = parts.first().is_some_and(|(_, path)| *path == staging);
     let job = Job { parts, sends: false, arguments: files::receiver(features, VOLUME) };
     let mut running = rsync.start(&job).await.map_err(|error| StepError::Host(rsync_failed(&error)))?;
-    let ends = running.stdout.take().zip(running.stdin.take()).ok_or("rsync has no input or output")?;
-    let joined = files::connect(socket, ends, false, count).await;
+    let (stdout, stdin) = running.stdout.take().zip(running.stdin.take()).ok_or("rsync has no input or output")?;
+    let joined = files::connect(socket, stdout, stdin, false, count).await;
     let ended = running.wait().await;
     joined.map_err(|error| StepError::PeerGone(format!("the other server stopped sending files: {error}")))?;
     if let Err(error) = ended {
@@ -68,7 +68,7 @@ pub(super) async fn receive(
     if payload_kind == PayloadKind::Vm {
         in_directory(&volume, keep_firmware_state).await?;
     }
-    if is_instance { in_directory(&volume, keep).await } else { Ok(()) }
+    if is_instance { in_directory(&volume, keep_image_metadata).await } else { Ok(()) }
 }
 
 async fn in_directory(
@@ -84,40 +84,40 @@ fn failed(error: &io::Error) -> StepError {
     StepError::Host(format!("cannot store data that belongs to the instance: {error}"))
 }
 
-fn clear(volume: &Tree) -> io::Result<()> {
-    volume.remove_all(BESIDE)
+fn remove_staging(volume: &Tree) -> io::Result<()> {
+    volume.remove_all(STAGING_DIRECTORY)
 }
 
-/// Keeps what the instance needs besides its root: the metadata and the templates of its image. Anything may lie there, so
-/// these are copied as plain files.
-fn keep(volume: &Tree) -> io::Result<()> {
-    let beside = volume.subtree(BESIDE)?;
-    copy(&beside, Path::new(METADATA), volume)?;
+/// Keeps the metadata and the templates of the instance's image. The staging directory is untrusted, so only regular
+/// files are copied.
+fn keep_image_metadata(volume: &Tree) -> io::Result<()> {
+    let staging = volume.subtree(STAGING_DIRECTORY)?;
+    copy(&staging, Path::new(METADATA), volume)?;
     volume.remove_all(TEMPLATES)?;
-    if beside.stat(TEMPLATES).is_ok_and(|found| found.kind == NodeKind::Dir) {
+    if staging.stat(TEMPLATES).is_ok_and(|found| found.kind == NodeKind::Dir) {
         volume.mkdir(TEMPLATES, 0o755)?;
-        for entry in beside.read_dir(TEMPLATES)?.into_iter().take(MOST) {
-            copy(&beside, &Path::new(TEMPLATES).join(entry.name), volume)?;
+        for entry in staging.read_dir(TEMPLATES)?.into_iter().take(MAX_FILES) {
+            copy(&staging, &Path::new(TEMPLATES).join(entry.name), volume)?;
         }
     }
-    clear(volume)
+    remove_staging(volume)
 }
 
 /// Keeps the UEFI variables and the TPM state of a virtual machine.
 fn keep_firmware_state(volume: &Tree) -> io::Result<()> {
-    let beside = volume.subtree(BESIDE)?;
+    let staging = volume.subtree(STAGING_DIRECTORY)?;
     let state = Path::new(STATE);
-    for entry in volume.read_dir(BESIDE)?.into_iter().take(MOST) {
+    for entry in volume.read_dir(STAGING_DIRECTORY)?.into_iter().take(MAX_FILES) {
         let path = Path::new(&entry.name);
         if is_uefi_variables(entry.name.as_bytes()) {
             make_directory(volume, state)?;
-            copy_as(&beside, path, volume, &state.join(path))?;
-        } else if is_tpm_directory(entry.name.as_bytes()) && beside.stat(path)?.kind == NodeKind::Dir {
+            copy_as(&staging, path, volume, &state.join(path))?;
+        } else if is_tpm_directory(entry.name.as_bytes()) && staging.stat(path)?.kind == NodeKind::Dir {
             let tpm = state.join(VM_TPM);
             make_directory(volume, state)?;
             make_directory(volume, &tpm)?;
-            for file in beside.read_dir(path)?.into_iter().take(MOST) {
-                copy_as(&beside, &path.join(&file.name), volume, &tpm.join(&file.name))?;
+            for file in staging.read_dir(path)?.into_iter().take(MAX_FILES) {
+                copy_as(&staging, &path.join(&file.name), volume, &tpm.join(&file.name))?;
             }
         }
     }
@@ -132,13 +132,13 @@ fn copy(from: &Tree, path: &Path, to: &Tree) -> io::Result<()> {
     copy_as(from, path, to, path)
 }
 
-/// Copies a plain file of a usual size, and leaves out anything else.
+/// Copies a regular file within the size limit, and skips anything else.
 fn copy_as(from: &Tree, path: &Path, to: &Tree, new_path: &Path) -> io::Result<()> {
-    if !from.stat(path).is_ok_and(|found| found.kind == NodeKind::File && found.size <= LARGEST) {
+    if !from.stat(path).is_ok_and(|found| found.kind == NodeKind::File && found.size <= MAX_FILE_SIZE) {
         return Ok(());
     }
     let mut content = Vec::new();
-    from.open_file(path)?.take(LARGEST).read_to_end(&mut content)?;
+    from.open_file(path)?.take(MAX_FILE_SIZE).read_to_end(&mut content)?;
     to.replace(new_path, &content, 0o644)
 }
 
@@ -151,13 +151,13 @@ mod tests {
     #[test]
     fn only_plain_files_are_kept() {
         let directory = tempfile::tempdir().unwrap();
-        let beside = directory.path().join(BESIDE);
-        std::fs::create_dir_all(beside.join(TEMPLATES)).unwrap();
-        std::fs::write(beside.join(METADATA), "architecture: x86_64").unwrap();
-        std::fs::write(beside.join("backup.yaml"), "container: {}").unwrap();
-        std::fs::write(beside.join(TEMPLATES).join("hosts.tpl"), "localhost").unwrap();
-        symlink("/etc/passwd", beside.join(TEMPLATES).join("users.tpl")).unwrap();
-        keep(&Tree::open(directory.path()).unwrap()).unwrap();
+        let staging = directory.path().join(STAGING_DIRECTORY);
+        std::fs::create_dir_all(staging.join(TEMPLATES)).unwrap();
+        std::fs::write(staging.join(METADATA), "architecture: x86_64").unwrap();
+        std::fs::write(staging.join("backup.yaml"), "container: {}").unwrap();
+        std::fs::write(staging.join(TEMPLATES).join("hosts.tpl"), "localhost").unwrap();
+        symlink("/etc/passwd", staging.join(TEMPLATES).join("users.tpl")).unwrap();
+        keep_image_metadata(&Tree::open(directory.path()).unwrap()).unwrap();
         let names = |path: &Path| {
             let mut names: Vec<_> = std::fs::read_dir(path).unwrap().map(|entry| entry.unwrap().file_name()).collect();
             names.sort();
@@ -170,11 +170,11 @@ mod tests {
     #[test]
     fn a_machine_keeps_its_variables_and_its_tpm() {
         let directory = tempfile::tempdir().unwrap();
-        let beside = directory.path().join(BESIDE);
-        std::fs::create_dir_all(beside.join("tpm.vtpm")).unwrap();
-        std::fs::write(beside.join("tpm.vtpm/tpm2-00.permall"), "keys").unwrap();
-        std::fs::write(beside.join("OVMF_VARS.4MB.ms.fd"), "boot order").unwrap();
-        symlink("OVMF_VARS.4MB.ms.fd", beside.join("qemu.nvram")).unwrap();
+        let staging = directory.path().join(STAGING_DIRECTORY);
+        std::fs::create_dir_all(staging.join("tpm.vtpm")).unwrap();
+        std::fs::write(staging.join("tpm.vtpm/tpm2-00.permall"), "keys").unwrap();
+        std::fs::write(staging.join("OVMF_VARS.4MB.ms.fd"), "boot order").unwrap();
+        symlink("OVMF_VARS.4MB.ms.fd", staging.join("qemu.nvram")).unwrap();
         keep_firmware_state(&Tree::open(directory.path()).unwrap()).unwrap();
         let read = |path: &str| std::fs::read_to_string(directory.path().join(STATE).join(path)).ok();
         assert_eq!(read("tpm/tpm2-00.permall").as_deref(), Some("keys"));
@@ -185,11 +185,11 @@ mod tests {
     #[test]
     fn a_link_in_place_of_the_directory_is_not_followed() {
         let directory = tempfile::tempdir().unwrap();
-        let beside = directory.path().join(BESIDE);
-        std::fs::create_dir(&beside).unwrap();
-        symlink("/etc", beside.join(TEMPLATES)).unwrap();
-        symlink("/etc/passwd", beside.join(METADATA)).unwrap();
-        keep(&Tree::open(directory.path()).unwrap()).unwrap();
+        let staging = directory.path().join(STAGING_DIRECTORY);
+        std::fs::create_dir(&staging).unwrap();
+        symlink("/etc", staging.join(TEMPLATES)).unwrap();
+        symlink("/etc/passwd", staging.join(METADATA)).unwrap();
+        keep_image_metadata(&Tree::open(directory.path()).unwrap()).unwrap();
         assert_eq!(std::fs::read_dir(directory.path()).unwrap().count(), 0);
     }
 }

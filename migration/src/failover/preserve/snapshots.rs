@@ -10,11 +10,11 @@ use basalt_storage::{RECORD, Store};
 use serde::Deserialize;
 use uuid::{Uuid, Version};
 
-/// What this member had recorded beside the volume for a recovery. The cluster has forgotten the snapshots that the standby
-/// copy lacked, so only this has their names.
+/// The recovery record that this member stored next to the volume. The cluster has dropped the snapshots that the
+/// standby copy lacked, so only this record has their names.
 #[derive(Debug, Deserialize)]
 struct Record {
-    /// By the kind of the volume.
+    /// Keyed by the kind of the volume.
     of: BTreeMap<String, Recorded>,
 }
 
@@ -30,14 +30,14 @@ struct Named {
     created_at: Timestamp,
 }
 
-/// Returns the id that a snapshot has in the preserved volume, or the original id of one that is there. The ids begin with
-/// the time, which stays.
+/// Maps a snapshot id of the original volume to its id in the preserved volume, or back. The leading timestamp of the
+/// id is unchanged.
 fn translated(snapshot: SnapshotId, preserved: VolumeId) -> SnapshotId {
     let (high, low) = snapshot.0.as_u64_pair();
     SnapshotId(Uuid::from_u64_pair(high, low ^ ((preserved.0.as_u64_pair().1 >> 8) | 1)))
 }
 
-/// Returns the snapshots to keep, each with its new id: all but those that only transfers needed.
+/// Returns the snapshots to keep, each with its new id: all except the temporary snapshots of transfers.
 pub(super) async fn selected(
     view: &ClusterState,
     store: &Store,

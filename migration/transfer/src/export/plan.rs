@@ -1,4 +1,4 @@
-//! How a request is served: what the states are compared with, and in which format they go.
+//! Plans a transfer: the base that the states are compared with, and their format.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -24,9 +24,9 @@ pub(super) struct StateToSend {
 pub(super) struct Plan {
     /// `None` for changes between trees, which every pool can apply.
     pub(super) native: Option<Arc<dyn Native>>,
-    /// The snapshot whose state the receiver has, too.
+    /// The base snapshot, whose state the receiver also has.
     pub(super) known: Option<(SnapshotId, Guid)>,
-    /// Its files, if they are compared.
+    /// The files of the base snapshot, if trees are compared.
     pub(super) before: Option<State>,
     /// Whether the receiver describes what it has.
     pub(super) describes: bool,
@@ -36,7 +36,7 @@ pub(super) struct Plan {
 }
 
 impl Plan {
-    /// `frozen` is a snapshot of the present state, and `describes` what [`is_described`] has said.
+    /// `frozen` is a snapshot of the present state, and `describes` is the result of [`is_described`].
     pub(super) async fn make(
         store: &Store,
         request: &Request,
@@ -54,27 +54,27 @@ impl Plan {
             None => StateToSend { point: Point::Now, snapshot: None, guid: request.last.into() },
         });
         let have: BTreeSet<Guid> = request.have.iter().copied().collect();
-        let places: Vec<Option<usize>> = states.iter().map(|state| place(&taken, state.point)).collect();
-        let first = places[0].unwrap_or(taken.len());
+        let positions: Vec<Option<usize>> = states.iter().map(|state| position_of(&taken, state.point)).collect();
+        let first = positions[0].unwrap_or(taken.len());
         let is_common = |(_, guid): &(SnapshotId, Guid)| have.contains(guid);
         // The nearest state before the first one that is wanted, or else any.
         let older = taken[..first].iter().rfind(|state| is_common(state));
-        let known = older.or_else(|| taken.iter().rfind(|state| is_common(state))).copied().filter(|_| !describes);
-        let native = readable(store, request).filter(|_| {
-            // File systems can only go forward.
-            let is_forward = places.windows(2).all(|pair| pair[0] < pair[1]) && places.iter().all(Option::is_some);
-            is_forward && !describes && (older.is_some() || have.is_empty())
-        });
-        let before = match known.filter(|_| native.is_none()) {
-            Some((snapshot, _)) => Some(state(store, volume, Point::Snapshot(snapshot)).await?),
-            None => None,
+        let known =
+            if describes { None } else { older.or_else(|| taken.iter().rfind(|state| is_common(state))).copied() };
+        // A native stream can only lead from an older state to a newer one.
+        let is_forward = positions.windows(2).all(|pair| pair[0] < pair[1]) && positions.iter().all(Option::is_some);
+        let can_stream = is_forward && !describes && (older.is_some() || have.is_empty());
+        let native = if can_stream { readable(store, request) } else { None };
+        let before = match known {
+            Some((snapshot, _)) if native.is_none() => Some(state(store, volume, Point::Snapshot(snapshot)).await?),
+            Some(_) | None => None,
         };
         let bytes = match (&native, &known) {
             (None, _) => {
                 let last = states.last().map_or(Point::Now, |state| state.point);
                 delta::measure(state(store, volume, last).await?).await?.0 * states.len() as u64
             }
-            // How much an increment has is known only once it is sent.
+            // The size of an incremental stream is unknown until it is sent.
             (Some(_), Some(_)) => 0,
             (Some(_), None) => store.volumes.find(volume).await?.and_then(|found| found.bytes_used).unwrap_or_default(),
         };
@@ -117,7 +117,7 @@ pub(super) async fn is_described(export: &VolumeExport, request: &Request) -> Re
 pub(crate) async fn remember(store: &Store, volume: VolumeId) {
     match state(store, volume, Point::Now).await {
         Ok(state) => keep_checksums(state).await,
-        // Whoever needs the volume next says so.
+        // The next operation on the volume reports the error.
         Err(error) => tracing::debug!(%volume, error = chain(&error), "cannot inspect a volume"),
     }
 }
@@ -141,7 +141,7 @@ fn wanted(taken: &[(SnapshotId, Guid)], from: SnapshotId, to: Option<SnapshotId>
     Ok(StateToSend { point: Point::Snapshot(from), snapshot: to, guid: *guid })
 }
 
-fn place(taken: &[(SnapshotId, Guid)], point: Point) -> Option<usize> {
+fn position_of(taken: &[(SnapshotId, Guid)], point: Point) -> Option<usize> {
     match point {
         Point::Now => None,
         Point::Snapshot(snapshot) => taken.iter().position(|(found, _)| *found == snapshot),

@@ -1,4 +1,4 @@
-//! What an error of the receiver's pool means for its transfer.
+//! Classifies errors of the receiver's pool, to decide whether a transfer is retried.
 
 use basalt_storage::ErrorKind;
 
@@ -11,13 +11,13 @@ fn kind(error: &Error) -> Option<ErrorKind> {
     }
 }
 
-/// Whether the pool has certainly failed, and not only the stream: any other error may be that of a stream that has ended.
-pub(super) fn is_of_pool(error: &Error) -> bool {
+/// Whether the error certainly comes from the pool. Any other error may be caused by a truncated stream.
+pub(super) fn is_pool_failure(error: &Error) -> bool {
     use ErrorKind::{Busy, NoSpace, NotFound, Unsupported};
     matches!(kind(error), Some(Busy | NoSpace | NotFound | Unsupported))
 }
 
-/// Whether the pool could not do it at this moment.
+/// Whether the pool was temporarily busy.
 pub(super) fn is_busy(error: &Error) -> bool {
     kind(error) == Some(ErrorKind::Busy)
 }
@@ -25,7 +25,7 @@ pub(super) fn is_busy(error: &Error) -> bool {
 /// Whether a stream in the file system's native format may be incompatible with the local volume. To the file system,
 /// for example, clones have different states than their origin. The tools report this in many different ways. Sending
 /// files would not help with a full pool, or a volume that is gone or has another epoch.
-pub(super) fn may_not_fit(error: &Error) -> bool {
+pub(super) fn may_be_incompatible(error: &Error) -> bool {
     let is_epoch = matches!(error, Error::Store(basalt_storage::Error::Epoch { .. }));
     matches!(kind(error), Some(ErrorKind::Invalid | ErrorKind::Unsupported | ErrorKind::Host)) && !is_epoch
 }
@@ -56,9 +56,9 @@ mod tests {
         ] {
             let shown = error.to_string();
             let error = Error::Store(error);
-            assert_eq!((is_of_pool(&error), is_busy(&error), may_not_fit(&error)), expect, "{shown}");
+            assert_eq!((is_pool_failure(&error), is_busy(&error), may_be_incompatible(&error)), expect, "{shown}");
         }
         let gone = Error::Gone(text());
-        assert!(!is_of_pool(&gone) && !is_busy(&gone) && !may_not_fit(&gone));
+        assert!(!is_pool_failure(&gone) && !is_busy(&gone) && !may_be_incompatible(&gone));
     }
 }

@@ -1,4 +1,4 @@
-//! A volume that is arriving, across all sessions that this takes.
+//! State of an incoming volume, which may take several sessions to arrive.
 
 mod check;
 mod describe;
@@ -16,20 +16,20 @@ use crate::request::{Answer, Base, FetchOptions, Head, Offer, Request};
 use check::check;
 use describe::{Described, describe};
 
-/// What the volume is built with.
-enum Making {
-    /// Nothing has come yet.
+/// The build that receives the volume.
+enum Builder {
+    /// Nothing has been received yet.
     Nothing,
     /// Changes between trees.
     Files(Box<dyn Build>),
     Native(Box<dyn NativeBuild>),
-    /// It was complete already.
+    /// The volume was already complete.
     Complete(Attached),
 }
 
-/// Content that a refresh begins with.
+/// The content on which a refresh is based.
 #[derive(Clone, Copy)]
-enum Begin {
+enum RefreshBase {
     Snapshot(SnapshotId),
     Present,
 }
@@ -42,18 +42,18 @@ pub(super) struct IncomingVolume<'a> {
     arrived: usize,
     /// Snapshots of the volume that is refreshed.
     taken: Vec<(SnapshotId, Guid)>,
-    /// States of the copy whose place it takes.
+    /// States of the existing copy that this volume replaces.
     replaces: Vec<Guid>,
-    making: Making,
-    begin: Option<Begin>,
-    /// Whether anything differs from that.
+    builder: Builder,
+    begin: Option<RefreshBase>,
+    /// Whether the received content differs from the base.
     is_changed: bool,
     takes_native: bool,
     /// Whether the present session uses native streams.
     is_native: bool,
     /// Whether the checksums of the volume that is refreshed are up to date.
-    is_remembered: bool,
-    /// Snapshots of the volume that go in the end.
+    has_fresh_checksums: bool,
+    /// Temporary snapshots of the volume, which are removed at the end.
     temporary: Vec<SnapshotId>,
     /// The snapshot of the last state, if it stays for the next round of a move.
     kept: Option<SnapshotId>,
@@ -63,7 +63,7 @@ impl<'a> IncomingVolume<'a> {
     pub(super) async fn new(target: Target<'a>, options: &'a FetchOptions) -> Result<Self, Error> {
         let taken = if target.refresh { target.store.snapshots.guids(target.to.id).await? } else { Vec::new() };
         let replaces = replaced(target).await?;
-        // After a crash, an earlier run may have done it all.
+        // An earlier run may have received some of the snapshots before it crashed.
         let is_missing = |(_, new): &&(SnapshotId, SnapshotId)| !taken.iter().any(|(taken, _)| taken == new);
         let snapshots = options.selection.snapshots.iter().filter(is_missing).copied().collect();
         Ok(IncomingVolume {
@@ -73,12 +73,12 @@ impl<'a> IncomingVolume<'a> {
             arrived: 0,
             taken,
             replaces,
-            making: Making::Nothing,
+            builder: Builder::Nothing,
             begin: None,
             is_changed: false,
             takes_native: target.store.native.is_some() && target.way != StreamFormat::Changes,
             is_native: false,
-            is_remembered: false,
+            has_fresh_checksums: false,
             temporary: Vec::new(),
             kept: None,
         })
@@ -95,7 +95,7 @@ impl<'a> IncomingVolume<'a> {
         let request = self.request(resumed.is_some()).await?;
         output.message(&request).await?;
         if request.describes && resumed.is_none() && request.have.is_empty() {
-            // The sender will ask for a description, and does the same meanwhile.
+            // The sender will ask for a description. Both ends update their checksums in parallel.
             self.remember().await;
         }
         let offer = match input.message().await? {
@@ -112,7 +112,7 @@ impl<'a> IncomingVolume<'a> {
             Some(resumed) => resumed,
             None => self.prepare(&offer).await?,
         };
-        if let Making::Complete(_) = self.making {
+        if let Builder::Complete(_) = self.builder {
             return Ok(());
         }
         progress.set_total(progress.get().0 + offer.bytes);
@@ -127,30 +127,33 @@ impl<'a> IncomingVolume<'a> {
         described.and(received)
     }
 
-    /// Describes what an earlier session has brought.
+    /// Describes the content that an earlier session has received, if the transfer can resume from it.
     async fn resume(&mut self) -> Result<Option<Described>, Error> {
-        match &mut self.making {
-            Making::Files(build) => {
+        match &mut self.builder {
+            Builder::Files(build) => {
                 self.is_changed = true;
                 let into = build.state(true, None).await?;
                 Ok(Some(Described::before_it_changes(&into, self.target.scratch).await?))
             }
-            Making::Nothing | Making::Native(_) | Making::Complete(_) => {
+            Builder::Nothing | Builder::Native(_) | Builder::Complete(_) => {
                 self.start_over();
                 Ok(None)
             }
         }
     }
 
-    /// Drops what has come. It is asked for once more.
+    /// Discards everything received so far, so that it is requested again.
     pub(super) fn start_over(&mut self) {
-        self.making = Making::Nothing;
-        (self.arrived, self.begin, self.is_changed, self.is_native) = (0, None, false, false);
+        self.builder = Builder::Nothing;
+        self.arrived = 0;
+        self.begin = None;
+        self.is_changed = false;
+        self.is_native = false;
     }
 
     /// Brings the checksums of the volume that is refreshed up to date.
     async fn remember(&mut self) {
-        if !std::mem::replace(&mut self.is_remembered, true) {
+        if !std::mem::replace(&mut self.has_fresh_checksums, true) {
             remember(self.target.store, self.target.to.id).await;
         }
     }
@@ -160,21 +163,21 @@ impl<'a> IncomingVolume<'a> {
         self.options.source == self.target.to.id
     }
 
-    /// Whether a snapshot holds the last state of a round of a move. These need no note: the last round removes them, and an
-    /// aborted move the whole volume.
-    fn is_of_round(&self, snapshot: SnapshotId) -> bool {
+    /// Whether a snapshot holds the last state of a precopy round. Such snapshots need no scratch record: the last
+    /// round removes them, and an aborted move removes the whole volume.
+    fn is_round_snapshot(&self, snapshot: SnapshotId) -> bool {
         self.is_move() && !self.options.selection.snapshots.iter().any(|(_, wanted)| *wanted == snapshot)
     }
 
     async fn request(&mut self, is_resumed: bool) -> Result<Request, Error> {
-        let native = self.target.store.native.as_ref().filter(|_| self.takes_native && !is_resumed);
+        let native = if self.takes_native && !is_resumed { self.target.store.native.as_ref() } else { None };
         let formats = native.into_iter().flat_map(|native| native.newer().into_iter().chain([native.clone()]));
         let formats: Vec<String> = formats.map(|native| native.format().to_owned()).collect();
         let last =
             if formats.is_empty() || self.is_move() { SnapshotId(Uuid::new_v4()) } else { self.temporary().await? };
         let FetchOptions { source, epoch, target_epoch, selection, rate } = self.options;
         // A volume that is copied once more while its guest runs differs little from the last copy, and more from snapshots.
-        let is_base = |snapshot| !is_resumed && (!self.is_move() || self.is_of_round(snapshot));
+        let is_base = |snapshot| !is_resumed && (!self.is_move() || self.is_round_snapshot(snapshot));
         let have = self.taken.iter().filter(|(snapshot, _)| is_base(*snapshot)).map(|(_, guid)| *guid).collect();
         Ok(Request {
             source: *source,
@@ -195,44 +198,46 @@ impl<'a> IncomingVolume<'a> {
         })
     }
 
-    /// Notes a snapshot of the volume that goes in the end.
+    /// Records a temporary snapshot of the volume, and returns its id.
     async fn temporary(&mut self) -> Result<SnapshotId, Error> {
         let snapshot = self.target.scratch.begin(self.target.to.id).await?;
         self.temporary.push(snapshot);
         Ok(snapshot)
     }
 
-    /// Begins to build the volume; returns what the sender needs a description of.
+    /// Starts the build, and returns the content that must be described to the sender.
     async fn prepare(&mut self, offer: &Offer) -> Result<Described, Error> {
         let Target { store, to, .. } = self.target;
         // An interrupted change in place would leave snapshots without their volume.
         let to = &NewVolume { idle: to.idle && self.taken.is_empty() && self.kept.is_none(), ..*to };
         self.begin = match offer.base {
             Base::Nothing => None,
-            Base::Described => Some(Begin::Present),
+            Base::Described => Some(RefreshBase::Present),
             Base::Known(guid) => {
                 let known = self.taken.iter().rfind(|(_, taken)| *taken == guid).map(|(snapshot, _)| *snapshot);
-                Some(Begin::Snapshot(known.ok_or_else(|| bad("is based on a state that does not exist here"))?))
+                Some(RefreshBase::Snapshot(known.ok_or_else(|| bad("is based on a state that does not exist here"))?))
             }
         };
         let mut base = match self.begin {
-            Some(Begin::Snapshot(snapshot)) => Some(snapshot),
-            Some(Begin::Present) | None => None,
+            Some(RefreshBase::Snapshot(snapshot)) => Some(snapshot),
+            Some(RefreshBase::Present) | None => None,
         };
-        if let Some(native) = store.native.as_ref().filter(|_| offer.format.is_some()) {
-            self.making = Making::Native(native.build(to, base).await?);
+        if offer.format.is_some()
+            && let Some(native) = &store.native
+        {
+            self.builder = Builder::Native(native.build(to, base).await?);
             return Ok(Described::Nothing);
         }
         let mut described = Described::Nothing;
-        if let Some(Begin::Present) = self.begin {
+        if let Some(RefreshBase::Present) = self.begin {
             self.remember().await;
             if let Some(mut build) = store.streams.renew(to).await? {
                 if to.idle {
                     let present = build.state(true, None).await?;
-                    self.making = Making::Files(build);
+                    self.builder = Builder::Files(build);
                     return Described::before_it_changes(&present, self.target.scratch).await;
                 }
-                self.making = Making::Files(build);
+                self.builder = Builder::Files(build);
                 return Ok(Described::State(state(store, to.id, Point::Now).await?));
             }
             let present = self.temporary().await?;
@@ -240,9 +245,9 @@ impl<'a> IncomingVolume<'a> {
             described = Described::State(state(store, to.id, Point::Snapshot(present)).await?);
             base = Some(present);
         }
-        self.making = match store.streams.build(to, base).await? {
-            Built::Already(attached) => Making::Complete(attached),
-            Built::New(build) => Making::Files(build),
+        self.builder = match store.streams.build(to, base).await? {
+            Built::Already(attached) => Builder::Complete(attached),
+            Built::New(build) => Builder::Files(build),
         };
         Ok(described)
     }
@@ -258,8 +263,8 @@ impl<'a> IncomingVolume<'a> {
             let head: Head = input.message().await?;
             let wanted = self.snapshots.get(self.arrived).map(|(_, new)| *new);
             let mut section = input.section();
-            match &mut self.making {
-                Making::Native(build) => {
+            match &mut self.builder {
+                Builder::Native(build) => {
                     let snapshot = wanted.unwrap_or(last);
                     if head.snapshot != Some(snapshot) {
                         return Err(bad("contains a state that was not requested").into());
@@ -267,7 +272,7 @@ impl<'a> IncomingVolume<'a> {
                     build.receive(snapshot, head.guid, &mut section, progress).await?;
                     section.finish().await?;
                 }
-                Making::Files(build) => {
+                Builder::Files(build) => {
                     if head.snapshot != wanted {
                         return Err(bad("contains a state that was not requested").into());
                     }
@@ -277,13 +282,13 @@ impl<'a> IncomingVolume<'a> {
                         delta::receive_changes(self.target.place, &into, &mut section, progress).await?;
                         self.is_changed = true;
                     }
-                    // First: if the session is lost here, the snapshot is asked for once more.
+                    // Finish the section first: if the session is lost here, the snapshot is requested again.
                     section.finish().await?;
                     if let Some(snapshot) = wanted.or(self.kept) {
                         build.snapshot(snapshot, head.guid).await?;
                     }
                 }
-                Making::Nothing | Making::Complete(_) => return Err(bad("comes too early").into()),
+                Builder::Nothing | Builder::Complete(_) => return Err(bad("comes too early").into()),
             }
             self.arrived += usize::from(wanted.is_some());
         }
@@ -295,7 +300,7 @@ impl<'a> IncomingVolume<'a> {
         self.is_native
     }
 
-    /// From now on, asks for changes between trees, if they will do.
+    /// Falls back from native streams to changes between trees, if the caller accepts those.
     pub(super) fn compare_instead(&mut self) -> Result<(), Error> {
         if self.target.way == StreamFormat::Native {
             return Err(Error::Unfit);
@@ -305,13 +310,13 @@ impl<'a> IncomingVolume<'a> {
         Ok(())
     }
 
-    /// Makes what has arrived the volume.
+    /// Installs the received content as the volume.
     pub(super) async fn finish(&mut self) -> Result<Attached, Error> {
         let attached = self.install().await?;
         let Target { store, to, .. } = self.target;
         if self.is_move() && store.native.is_some() {
             for snapshot in store.snapshots.list(to.id).await? {
-                if self.is_of_round(snapshot) && self.kept != Some(snapshot) {
+                if self.is_round_snapshot(snapshot) && self.kept != Some(snapshot) {
                     store.snapshots.remove(to.id, snapshot).await?;
                 }
             }
@@ -321,25 +326,26 @@ impl<'a> IncomingVolume<'a> {
 
     async fn install(&mut self) -> Result<Attached, Error> {
         let Target { store, to, .. } = self.target;
-        match std::mem::replace(&mut self.making, Making::Nothing) {
-            Making::Complete(attached) => Ok(attached),
-            Making::Native(build) => Ok(build.finish().await?),
-            Making::Files(build) => {
-                let begin = self.begin.filter(|_| !self.is_changed && self.snapshots.is_empty() && self.kept.is_none());
-                if is_present(self.target, begin).await.unwrap_or(false)
+        match std::mem::replace(&mut self.builder, Builder::Nothing) {
+            Builder::Complete(attached) => Ok(attached),
+            Builder::Native(build) => Ok(build.finish().await?),
+            Builder::Files(build) => {
+                let is_unchanged = !self.is_changed && self.snapshots.is_empty() && self.kept.is_none();
+                if is_unchanged
+                    && is_present(self.target, self.begin).await.unwrap_or(false)
                     && let Some(attached) = store.volumes.open(to.id).await?
                 {
                     return Ok(attached);
                 }
                 Ok(build.finish().await?)
             }
-            Making::Nothing => Err(bad("has brought nothing").into()),
+            Builder::Nothing => Err(bad("has brought nothing").into()),
         }
     }
 
-    /// Gives back what the volume does not need, whether it was made or not.
+    /// Drops the build and the temporary snapshots, after success or failure.
     pub(super) async fn clean_up(&mut self) {
-        self.making = Making::Nothing;
+        self.builder = Builder::Nothing;
         for snapshot in std::mem::take(&mut self.temporary) {
             self.target.scratch.end(self.target.store, self.target.to.id, snapshot).await;
         }
@@ -355,13 +361,13 @@ async fn replaced(target: Target<'_>) -> Result<Vec<Guid>, basalt_storage::Error
     Ok(store.snapshots.guids(to.id).await?.into_iter().map(|(_, guid)| guid).collect())
 }
 
-/// Whether a volume has the content already that its refresh began with, and has not changed.
-async fn is_present(target: Target<'_>, begin: Option<Begin>) -> Result<bool, basalt_storage::Error> {
+/// Whether the volume's current content still equals the base of its refresh.
+async fn is_present(target: Target<'_>, begin: Option<RefreshBase>) -> Result<bool, basalt_storage::Error> {
     let Target { store, to, .. } = target;
     match begin {
         None => Ok(false),
-        Some(Begin::Present) => Ok(true),
-        Some(Begin::Snapshot(snapshot)) => {
+        Some(RefreshBase::Present) => Ok(true),
+        Some(RefreshBase::Snapshot(snapshot)) => {
             let before = state(store, to.id, Point::Snapshot(snapshot)).await?;
             delta::is_same(before, state(store, to.id, Point::Now).await?).await
         }

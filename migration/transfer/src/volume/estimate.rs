@@ -26,8 +26,10 @@ pub struct StandbyCopy {
 impl StandbyCopy {
     /// Returns the copy that member `me` keeps of a volume in this pool, unless the volume was replaced since.
     pub async fn find(
-        (view, pools): (&ClusterState, &Pools),
-        (me, now): (NodeId, Moment),
+        view: &ClusterState,
+        pools: &Pools,
+        me: NodeId,
+        now: Moment,
         id: VolumeId,
         pool: &PoolName,
     ) -> Option<Self> {
@@ -41,11 +43,8 @@ impl StandbyCopy {
 }
 
 impl VolumeSender {
-    /// Estimates the bytes that the move of a volume of this host into `pool` would send. It restarts after
-    /// a caller that needs the whole volume, so it needs a time limit.
-    ///
-    /// # Errors
-    /// The volume is not here, or cannot be read.
+    /// Estimates the bytes that a move of a local volume into `pool` would send. The estimate restarts whenever another
+    /// operation needs the whole volume, so the caller must set a time limit.
     pub async fn estimate(&self, id: VolumeId, pool: &PoolName, copy: Option<StandbyCopy>) -> Result<u64, StepError> {
         loop {
             let held = Arc::new(self.pools.lock(id).estimate().await);

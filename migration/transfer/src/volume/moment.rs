@@ -1,4 +1,4 @@
-//! One moment of a volume whose files are in use, in a pool that cannot copy them at once.
+//! Point-in-time copies of a volume whose files are in use, in a pool without instant snapshots.
 
 use basalt_model::volume::Content;
 use basalt_model::{ClusterState, SnapshotId, VolumeId};
@@ -9,7 +9,7 @@ use basalt_storage::{Attached, Draft, NewVolume, Point, Progress, Recurrence, Se
 use super::sender::VolumeSender;
 use crate::{Request, Scratch};
 
-/// A snapshot that only a transfer needs. It is removed when this is dropped, or else by the next run.
+/// A temporary snapshot for a transfer. It is removed when this is dropped, or else by the next agent.
 #[derive(Debug)]
 pub struct Moment {
     pub snapshot: SnapshotId,
@@ -29,10 +29,10 @@ impl Drop for Moment {
     }
 }
 
-/// What a reader of a volume's present files has to expect.
+/// Whether a volume's files can change while they are read.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Use {
-    /// Its pool takes a snapshot at once, or it is a disk, which is locked while it is read.
+    /// The pool has instant snapshots, or the volume is a disk, which is locked while it is read.
     Harmless,
     /// No guest runs with it, but one can start at any time.
     Idle,
@@ -69,16 +69,16 @@ impl VolumeSender {
         Ok(Some(moment))
     }
 
-    /// Waits until what is sent for a copy no longer shows one moment, so that its receiver has to ask again.
-    pub async fn disturbed(&self, request: &Request) {
+    /// Waits until a copy without a snapshot is no longer consistent, so that its receiver must request it again.
+    pub async fn until_inconsistent(&self, request: &Request) {
         match request.point {
-            None => self.started(request.source).await,
+            None => self.until_guest_starts(request.source).await,
             Some(_) => std::future::pending().await,
         }
     }
 
     /// Waits until a guest is about to start with a volume that is read without a snapshot, because it is idle now.
-    async fn started(&self, volume: VolumeId) {
+    async fn until_guest_starts(&self, volume: VolumeId) {
         let mut view = self.cluster.view();
         if use_of(&view, volume) != Use::Idle {
             return std::future::pending().await;
@@ -88,7 +88,7 @@ impl VolumeSender {
         }
     }
 
-    /// Copies a locked volume within its pool, as it is at one moment.
+    /// Makes a point-in-time copy of a locked volume within its pool.
     pub(super) async fn copy_in_pool(
         &self,
         store: &Store,
@@ -105,7 +105,7 @@ impl VolumeSender {
         if use_of(&view, from) != Use::Written {
             tokio::select! {
                 biased;
-                () = self.started(from) => {}
+                () = self.until_guest_starts(from) => {}
                 copied = store.streams.copy(from, selection, to, progress) => return Ok(copied?),
             }
         }
@@ -115,7 +115,7 @@ impl VolumeSender {
         })
     }
 
-    /// Returns a draft that shows one moment, if the pool needs one for that.
+    /// Returns a consistent draft of the volume, if the pool needs a draft for a point-in-time copy.
     async fn draft(
         &self,
         store: &Store,

@@ -1,4 +1,4 @@
-//! What the owner of a volume checks and locks before the volume is read.
+//! The request that the owner of a volume checks before it locks the volume for reading.
 
 use basalt_model::{Epoch, SnapshotId, VolumeId};
 use basalt_storage::{NewVolume, Point};
@@ -18,8 +18,8 @@ pub(crate) struct VolumeRequest {
 }
 
 impl VolumeRequest {
-    /// Returns the request for making `to`. Only a moved volume keeps its id. While its guest runs, it is copied like any
-    /// other.
+    /// Returns the request for creating `to`. Only a moved volume keeps its id. While its guest runs, it is requested
+    /// like an ordinary copy, without the target's epoch.
     pub(super) fn new(source: &Source, to: &NewVolume) -> Self {
         VolumeRequest {
             source: source.volume,

@@ -23,9 +23,9 @@ use crate::export::readable;
 use crate::{Freeze, Library, Refusal, Request, Scratch, VolumeExport};
 
 /// How long the pools of this host may take to open.
-const OPENING: Duration = Duration::from_secs(60);
-/// Time between two looks at that.
-const AGAIN: Duration = Duration::from_millis(100);
+const POOL_OPEN_TIMEOUT: Duration = Duration::from_secs(60);
+/// Interval between checks while waiting for a pool, a lock or a quorum.
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Sender of this host's volumes.
 #[derive(Debug)]
@@ -56,42 +56,42 @@ fn source_volume(view: &ClusterState, id: VolumeId) -> Result<Volume<'_>, StepEr
 impl Library for VolumeSender {
     async fn export_volume(&self, request: &Request) -> Result<VolumeExport, Refusal> {
         let Request { source, epoch, point, target_epoch, .. } = *request;
-        let ask = VolumeRequest { source, epoch, point, target_epoch };
-        let refused = |why: StepError| Refusal { passes: why.passes(), why: why.to_string() };
-        let (pool, mut store) = self.find(&ask).await.map_err(refused)?;
+        let volume_request = VolumeRequest { source, epoch, point, target_epoch };
+        let refused = |why: StepError| Refusal { passes: why.is_transient(), why: why.to_string() };
+        let (pool, mut store) = self.find(&volume_request).await.map_err(refused)?;
         let view = self.cluster.view();
         if streams_lose_flags(&view, &store, request).await {
             store.native = None;
         }
         let pool = view.pools.get(&pool);
         let at_once = pool.is_some_and(|pool| pool.kind.copies_at_once());
-        // Whoever reads the volume for long would keep the guest down at the end of its move: see `stays`.
-        while is_round(request) && self.pools.lock(source).try_write().is_none() {
-            tokio::time::sleep(AGAIN).await;
+        // Wait for earlier readers: a slow one would keep the guest down during the cutover. See `check_not_moving`.
+        while is_precopy_round(request) && self.pools.lock(source).try_write().is_none() {
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
-        if is_round(request) {
+        if is_precopy_round(request) {
             self.track(&store, source).await.map_err(refused)?;
             self.remove_earlier_rounds(&store, request).await.map_err(refused)?;
         }
         let has_layers = !at_once && store.has_layers(source).await;
-        let (held, freeze) = match self.hold(&ask, false).await {
+        let (held, freeze) = match self.hold(&volume_request, false).await {
             // If a VM writes to the disk, a snapshot of it can be sent.
             Err(StepError::Refused(_)) if at_once || has_layers => {
-                (self.hold(&ask, true).await.map_err(refused)?, Freeze::Always)
+                (self.hold(&volume_request, true).await.map_err(refused)?, Freeze::Always)
             }
-            // What changes meanwhile is sent again.
-            Err(StepError::Refused(_)) if is_round(request) => {
-                (self.hold(&ask, true).await.map_err(refused)?, Freeze::Never)
+            // Data that changes during this round is sent again in the next.
+            Err(StepError::Refused(_)) if is_precopy_round(request) => {
+                (self.hold(&volume_request, true).await.map_err(refused)?, Freeze::Never)
             }
             held => (held.map_err(refused)?, if at_once { Freeze::IfPossible } else { Freeze::Never }),
         };
         let has_files = source_volume(&view, source).is_ok_and(|volume| volume.content() == Content::Files);
-        let has_more_rounds = is_round(request) && has_files && readable(&store, request).is_some();
-        let freeze = if has_more_rounds { Freeze::Keep(self.until_moved(&store, source)) } else { freeze };
+        let has_more_rounds = is_precopy_round(request) && has_files && readable(&store, request).is_some();
+        let freeze = if has_more_rounds { Freeze::Keep(self.round_snapshot_id(&store, source)) } else { freeze };
         // Only the target of a move keeps the id.
         let mut moment = None;
         if request.to != request.source {
-            self.stays(source).map_err(refused)?;
+            self.check_not_moving(source).map_err(refused)?;
             if point.is_none() {
                 moment = self.take_moment(&store, source, Recurrence::Once).await.map_err(refused)?;
             }
@@ -104,36 +104,33 @@ impl Library for VolumeSender {
 
     /// Waits for a move to end: if the target is lost, for example, the guest may have to restart here.
     async fn recalled(&self, request: &Request) {
-        if request.target_epoch.is_none() && !is_round(request) {
-            return self.disturbed(request).await;
+        if request.target_epoch.is_none() && !is_precopy_round(request) {
+            return self.until_inconsistent(request).await;
         }
         // This replica may not show the move yet.
         let mut view = loop {
             match self.cluster.linearizable().await {
                 Ok(view) => break view,
-                Err(_) => tokio::time::sleep(AGAIN).await,
+                Err(_) => tokio::time::sleep(POLL_INTERVAL).await,
             }
         };
-        let goes_on = |view: &ClusterState| {
-            let moving = mover(view, request.source).and_then(|instance| instance.placement.moving());
+        let is_in_progress = |view: &ClusterState| {
+            let moving = moving_instance(view, request.source).and_then(|instance| instance.placement.moving());
             moving.is_some_and(|moving| request.target_epoch.is_none_or(|epoch| moving.target_epoch == epoch))
         };
-        while goes_on(&view) {
+        while is_in_progress(&view) {
             view = self.cluster.changed_since(view.version).await;
         }
     }
 }
 
 impl VolumeSender {
-    /// Returns the notes on snapshots that transfers take.
+    /// Returns the records of the temporary snapshots of transfers.
     pub fn scratch(&self) -> Scratch {
         Scratch::new(self.pools.host().state_dir.join("transfers"))
     }
 
-    /// Returns how many bytes a volume of this host takes.
-    ///
-    /// # Errors
-    /// It is not here, or its pool cannot determine that.
+    /// Returns how many bytes a volume of this host uses.
     pub async fn usage(&self, id: VolumeId) -> Result<u64, StepError> {
         let pool = self.cluster.view().pool_of(id).ok_or("the volume no longer exists")?;
         Ok(self.pools.get(&pool)?.volumes.usage(id).await?)
@@ -148,15 +145,15 @@ impl VolumeSender {
     ) -> Result<(Epoch, Store, VolumeGuard), StepError> {
         let owner = source_volume(&self.cluster.view(), id)?.owner();
         let (_, epoch) = owner.ok_or("the volume to be copied is not on a member yet")?;
-        let ask = VolumeRequest { source: id, epoch, point, target_epoch: None };
-        let (_, store) = self.find(&ask).await?;
-        let held = self.hold(&ask, false).await?;
-        self.stays(id)?;
+        let volume_request = VolumeRequest { source: id, epoch, point, target_epoch: None };
+        let (_, store) = self.find(&volume_request).await?;
+        let held = self.hold(&volume_request, false).await?;
+        self.check_not_moving(id)?;
         Ok((epoch, store, held))
     }
 
     /// Returns the id for the snapshot of a round, which is removed when the move has ended. The caller has locked the volume.
-    fn until_moved(&self, store: &Store, volume: VolumeId) -> SnapshotId {
+    fn round_snapshot_id(&self, store: &Store, volume: VolumeId) -> SnapshotId {
         let snapshot = SnapshotId(uuid::Uuid::new_v4());
         let shutdown = self.supervisor.shutdown().clone();
         let cluster = self.cluster.clone();
@@ -167,18 +164,18 @@ impl VolumeSender {
             let moved = async {
                 loop {
                     let mut view = cluster.view();
-                    while mover(&view, volume).is_some() {
+                    while moving_instance(&view, volume).is_some() {
                         view = cluster.changed_since(view.version).await;
                     }
                     // Queueing for the lock would keep the guest from starting.
                     let held = pools.lock(volume).snapshot_when_idle().await;
-                    if mover(&cluster.view(), volume).is_none() {
+                    if moving_instance(&cluster.view(), volume).is_none() {
                         return held;
                     }
                 }
             };
             tokio::select! {
-                // The next run finds its note.
+                // The next agent finds the snapshot's record.
                 () = shutdown.cancelled() => {}
                 _held = moved => scratch.remove(volume, snapshot, &[store], true).await,
             }
@@ -186,12 +183,12 @@ impl VolumeSender {
         snapshot
     }
 
-    /// Removes the snapshots of rounds that the target no longer has: they hold all that the guest has overwritten since.
+    /// Removes the snapshots of rounds that the target no longer has. They occupy space for all data overwritten since.
     async fn remove_earlier_rounds(&self, store: &Store, request: &Request) -> Result<(), StepError> {
         let Some(_held) = self.pools.lock(request.source).try_write() else { return Ok(()) };
         for (snapshot, guid) in store.snapshots.guids(request.source).await? {
             if !request.have.contains(&guid) {
-                // This leaves all that no transfer has noted.
+                // Only snapshots that a transfer has recorded are removed.
                 self.scratch().remove(request.source, snapshot, std::slice::from_ref(store), false).await;
             }
         }
@@ -201,7 +198,7 @@ impl VolumeSender {
     /// Starts tracking a running VM's changes to a disk, which is copied next for its migration.
     async fn track(&self, store: &Store, id: VolumeId) -> Result<(), StepError> {
         let view = self.cluster.view();
-        let Some(instance) = mover(&view, id) else { return Ok(()) };
+        let Some(instance) = moving_instance(&view, id) else { return Ok(()) };
         let engine = self.drivers.of(instance).and_then(|driver| driver.migratable());
         let Some(engine) = engine else { return Ok(()) };
         let Some(volume) = view.volumes.get(&id) else { return Ok(engine.track(instance.id, None).await?) };
@@ -219,9 +216,9 @@ impl VolumeSender {
 
     /// Refuses a volume whose instance is being moved: the guest could not start on the target until the reader has
     /// finished. The caller has locked the volume, so that a move sees earlier readers.
-    pub fn stays(&self, id: VolumeId) -> Result<(), StepError> {
+    pub fn check_not_moving(&self, id: VolumeId) -> Result<(), StepError> {
         let view = self.cluster.view();
-        match mover(&view, id) {
+        match moving_instance(&view, id) {
             Some(Instance { name, .. }) => {
                 Err(StepError::Busy(format!("instance {name} is being moved: try again afterwards")))
             }
@@ -230,13 +227,13 @@ impl VolumeSender {
     }
 
     /// Checks a request, and returns the pool that has the volume.
-    pub(crate) async fn find(&self, ask: &VolumeRequest) -> Result<(PoolName, Store), StepError> {
+    pub(crate) async fn find(&self, volume_request: &VolumeRequest) -> Result<(PoolName, Store), StepError> {
         // The requester has seen the source volume placed on this member; this replica may lag behind.
         let view = self.cluster.linearizable().await.map_err(|e| StepError::NoQuorum(e.to_string()))?;
         let me = self.cluster.standing().me;
-        let source = source_volume(&view, ask.source)?;
-        if source.owner() != Some((me, ask.epoch)) {
-            let why = format!("{source} is not placed on this member with epoch {}", ask.epoch);
+        let source = source_volume(&view, volume_request.source)?;
+        if source.owner() != Some((me, volume_request.epoch)) {
+            let why = format!("{source} is not placed on this member with epoch {}", volume_request.epoch);
             return Err(StepError::Refused(why));
         }
         let pool = source.pool_name().ok_or("the instance has no root disk")?;
@@ -248,11 +245,11 @@ impl VolumeSender {
     /// Waits until this host has tried to open a pool: it may just have been started, in the middle of a transfer.
     async fn opened(&self, pool: Option<&Pool>) {
         let opened = async {
-            while pool.is_some_and(|pool| !self.pools.knows(pool)) {
-                tokio::time::sleep(AGAIN).await;
+            while pool.is_some_and(|pool| !self.pools.has_tried_to_open(pool)) {
+                tokio::time::sleep(POLL_INTERVAL).await;
             }
         };
-        if tokio::time::timeout(OPENING, opened).await.is_err() {
+        if tokio::time::timeout(POOL_OPEN_TIMEOUT, opened).await.is_err() {
             tracing::warn!("a volume was requested from a storage pool that is not open yet");
         }
     }
@@ -260,32 +257,32 @@ impl VolumeSender {
     /// Locks a volume of this host while it is read. A disk is consistent only while nothing writes to it, so its VMs
     /// must be down, and stay down while the lock is held. Snapshots can be read at any time, and so can the current
     /// state if the pool copies it `at_once`.
-    pub(crate) async fn hold(&self, ask: &VolumeRequest, at_once: bool) -> Result<VolumeGuard, StepError> {
-        if let Some(epoch) = ask.target_epoch {
-            let held = self.pools.lock(ask.source).write().await;
-            self.down_for_good(ask.source, epoch).await?;
-            self.released(ask.source).await?;
+    pub(crate) async fn hold(&self, volume_request: &VolumeRequest, at_once: bool) -> Result<VolumeGuard, StepError> {
+        if let Some(epoch) = volume_request.target_epoch {
+            let held = self.pools.lock(volume_request.source).write().await;
+            self.check_stopped_for_move(volume_request.source, epoch).await?;
+            self.check_released(volume_request.source).await?;
             return Ok(held);
         }
         let view = self.cluster.view();
-        let source = source_volume(&view, ask.source)?;
+        let source = source_volume(&view, volume_request.source)?;
         let users = source.users();
-        // Only such a volume can move on its own, which deletes it here.
-        if users.is_empty() && ask.point.is_none() {
-            self.released(ask.source).await?;
+        // Only a volume without users can move on its own, which deletes it here.
+        if users.is_empty() && volume_request.point.is_none() {
+            self.check_released(volume_request.source).await?;
         }
         let vms = if source.content() == Content::Block { users } else { Vec::new() };
-        if vms.is_empty() || ask.point.is_some() || at_once {
-            return Ok(self.pools.lock(ask.source).read().await);
+        if vms.is_empty() || volume_request.point.is_some() || at_once {
+            return Ok(self.pools.lock(volume_request.source).read().await);
         }
-        let held = self.pools.lock(ask.source).write().await;
+        let held = self.pools.lock(volume_request.source).write().await;
         for vm in vms {
             if self.runs(vm.id).await? {
                 let why = format!("virtual machine {} is running: stop it first, or copy a snapshot of it", vm.name);
                 return Err(StepError::Refused(why));
             }
         }
-        self.released(ask.source).await?;
+        self.check_released(volume_request.source).await?;
         Ok(held)
     }
 
@@ -294,7 +291,7 @@ impl VolumeSender {
     pub async fn holders<'a>(&self, view: &'a ClusterState, id: VolumeId) -> Result<Vec<&'a Instance>, StepError> {
         let Some(volume) = view.volumes.get(&id) else { return Ok(Vec::new()) };
         let vms: Vec<&Instance> =
-            view.living_on(volume.owner).filter(|one| one.spec.kind == Kind::VirtualMachine).collect();
+            view.undeleted_instances_on(volume.owner).filter(|one| one.spec.kind == Kind::VirtualMachine).collect();
         if vms.is_empty() {
             return Ok(vms);
         }
@@ -312,7 +309,7 @@ impl VolumeSender {
         Ok(holders)
     }
 
-    /// Says which of the [holders](Self::holders) keeps a storage volume in use, and how to release it.
+    /// Returns a message that names one of the volume's [holders](Self::holders), and how to release the volume.
     pub async fn unreleased(&self, id: VolumeId) -> Result<Option<String>, StepError> {
         let view = self.cluster.view();
         let holders = self.holders(&view, id).await?;
@@ -325,12 +322,12 @@ impl VolumeSender {
     }
 
     /// Refuses a storage volume that a running VM can still write to.
-    pub async fn released(&self, id: VolumeId) -> Result<(), StepError> {
+    pub async fn check_released(&self, id: VolumeId) -> Result<(), StepError> {
         self.unreleased(id).await?.map_or(Ok(()), |why| Err(StepError::Refused(why)))
     }
 
     /// Locks a volume of this host that no guest uses. None can start with it while the lock is held.
-    pub async fn unused(&self, id: VolumeId) -> Result<VolumeGuard, StepError> {
+    pub async fn lock_unused(&self, id: VolumeId) -> Result<VolumeGuard, StepError> {
         let held = self.pools.lock(id).write().await;
         let view = self.cluster.view();
         for user in source_volume(&view, id)?.users() {
@@ -339,12 +336,12 @@ impl VolumeSender {
                 return Err(StepError::Refused(why));
             }
         }
-        self.released(id).await?;
+        self.check_released(id).await?;
         Ok(held)
     }
 
     /// Checks that the guest is down and that this host will not start it: the view must show the move.
-    async fn down_for_good(&self, id: VolumeId, target: Epoch) -> Result<(), StepError> {
+    async fn check_stopped_for_move(&self, id: VolumeId, target: Epoch) -> Result<(), StepError> {
         let view = self.cluster.view();
         let source = view.moving_with(id).or_else(|| view.instances.get(&InstanceId(id.0)));
         let source = source.ok_or("the instance no longer exists, or is not being moved")?;
@@ -388,12 +385,12 @@ async fn streams_lose_flags(view: &ClusterState, store: &Store, request: &Reques
 }
 
 /// Returns the instance that is being moved with this volume, as its root volume or another one.
-fn mover(view: &ClusterState, id: VolumeId) -> Option<&Instance> {
+fn moving_instance(view: &ClusterState, id: VolumeId) -> Option<&Instance> {
     let root = view.instances.get(&InstanceId(id.0)).filter(|instance| instance.placement.moving().is_some());
     root.or_else(|| view.moving_with(id))
 }
 
 /// Whether the volume of a running guest is copied for a move.
-fn is_round(request: &Request) -> bool {
+fn is_precopy_round(request: &Request) -> bool {
     request.to == request.source && request.target_epoch.is_none()
 }

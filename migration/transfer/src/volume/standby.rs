@@ -28,15 +28,15 @@ use crate::{Freeze, Library, Refusal, Request, Scratch, Sessions, VolumeExport};
 
 pub use round::{RoundRequest, RoundState};
 
-/// Volumes that are sent for copies at once.
-const AT_ONCE: usize = 3;
-/// How often to look whether somebody waits for the volume.
-const POLL: Duration = Duration::from_millis(500);
-/// Seconds for which a state is kept for a member that is offline. It takes the space of all that is deleted meanwhile, and
-/// would fill the pool in the end.
-const AWAY: u64 = 24 * 3600;
+/// Maximum number of concurrent transfers to standby copies.
+const MAX_CONCURRENT_SENDS: usize = 3;
+/// How often to check whether another operation waits for the volume.
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
+/// Seconds for which a base snapshot is kept for a member that is offline. It occupies the space of all data deleted
+/// meanwhile, and would eventually fill the pool.
+const MAX_OFFLINE_SECS: u64 = 24 * 3600;
 
-/// This host's volumes, for standby copies and for all others.
+/// Exports this host's volumes, for standby copies and for all other transfers.
 #[derive(Debug)]
 pub struct Exporter {
     sender: Arc<VolumeSender>,
@@ -44,7 +44,7 @@ pub struct Exporter {
 }
 
 impl VolumeSender {
-    /// Returns sessions in which this host's volumes can be had.
+    /// Returns sessions that serve this host's volumes.
     pub fn sessions(self: &Arc<Self>) -> Arc<Sessions> {
         Sessions::new(
             Arc::new(Exporter { sender: self.clone(), slots: SendSlots::default() }),
@@ -60,7 +60,7 @@ impl Library for Exporter {
         match self.keeper(request) {
             Some(keeper) => {
                 let exported = self.export_to(keeper, request).await;
-                exported.map_err(|why| Refusal { passes: why.passes(), why: self.named(&why) })
+                exported.map_err(|why| Refusal { passes: why.is_transient(), why: self.with_member_name(&why) })
             }
             None => self.sender.export_volume(request).await,
         }
@@ -73,24 +73,24 @@ impl Library for Exporter {
     async fn recalled(&self, request: &Request) {
         let Some(keeper) = self.keeper(request) else { return self.sender.recalled(request).await };
         tokio::select! {
-            () = self.sender.disturbed(request) => {}
-            () = self.unwanted(keeper, request) => {}
+            () = self.sender.until_inconsistent(request) => {}
+            () = self.until_unwanted(keeper, request) => {}
         }
     }
 }
 
 impl Exporter {
     /// Waits until the copy is no longer wanted, or another operation needs the whole volume.
-    async fn unwanted(&self, keeper: NodeId, request: &Request) {
+    async fn until_unwanted(&self, keeper: NodeId, request: &Request) {
         let pools = &self.sender.pools;
         let cluster = &self.sender.cluster;
-        // Until then, whoever changes the volume keeps this request waiting.
+        // While another operation holds the write lock, the export has not begun, so there is nothing to recall.
         drop(pools.lock(request.source).read().await);
         loop {
-            tokio::time::sleep(POLL).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
             let view = cluster.view();
             let is_wanted = match view.volumes.get(&request.source) {
-                Some(volume) => view.is_copied_to(keeper, volume.id) && view.volume_fixed(volume).is_none(),
+                Some(volume) => view.is_copied_to(keeper, volume.id) && view.volume_change_blocker(volume).is_none(),
                 None => original(&view, keeper, InstanceId(request.source.0)).is_some(),
             };
             if !is_wanted || pools.lock(request.source).is_recalled() {
@@ -100,7 +100,7 @@ impl Exporter {
     }
 
     /// Adds the name of this member to a reason: the pool of the copy has the same name.
-    fn named(&self, why: &StepError) -> String {
+    fn with_member_name(&self, why: &StepError) -> String {
         let view = self.sender.cluster.view();
         let me = self.sender.cluster.standing().me;
         let name = view.members.get(&me).map_or_else(|| me.to_string(), |member| member.name.to_string());
@@ -118,14 +118,15 @@ impl Exporter {
         let pools = &self.sender.pools;
         let me = self.sender.cluster.standing().me;
         let acquired = self.slots.wait(request.to, !request.describes && request.have.is_empty()).await;
-        // The states for two copies are taken sequentially. This owner keeps none, so nothing else needs the lock.
+        // Serializes the snapshots for different copies. The owner keeps no copy itself, so nothing else uses this
+        // lock.
         let _alone = pools.lock(VolumeId::standby(source, me)).write().await;
-        let ask = VolumeRequest { source, epoch, point, target_epoch: None };
-        let (pool, store) = self.sender.find(&ask).await?;
+        let volume_request = VolumeRequest { source, epoch, point, target_epoch: None };
+        let (pool, store) = self.sender.find(&volume_request).await?;
         let view = self.sender.cluster.view();
         let pool = view.pools.get(&pool);
         let at_once = pool.is_some_and(|pool| pool.kind.copies_at_once());
-        let held = self.sender.hold(&ask, at_once).await?;
+        let held = self.sender.hold(&volume_request, at_once).await?;
         // A resumed transfer may have all its snapshots already.
         if at_once && request.snapshots.last().is_some_and(|(state, _)| !RoundState::is_marked(*state)) {
             keep_state(&states(pools, keeper), &store, request).await?;
@@ -135,7 +136,7 @@ impl Exporter {
         for snapshot in request.snapshots.iter().map(|(taken, _)| *taken).chain(point) {
             sent.push(pools.lock(lock_of(snapshot)).read().await);
         }
-        // Only now: whoever removes a snapshot looks for that.
+        // Release the volume only now: code that removes a snapshot checks the snapshot locks taken above.
         drop(held);
         let moment = match point {
             None => self.sender.take_moment(&store, source, Recurrence::Regular).await?,
@@ -159,13 +160,13 @@ impl Exporter {
     }
 }
 
-/// The lock of a snapshot that is sent. No volume has its id.
+/// Returns the key of the lock that is held while a snapshot is sent. No volume has the id of a snapshot.
 fn lock_of(snapshot: SnapshotId) -> VolumeId {
     VolumeId(snapshot.0)
 }
 
-/// Whether a standby copy would have to begin again without this snapshot. The caller has locked the volume, or has to ask
-/// again afterwards.
+/// Whether a transfer to a standby copy is using this snapshot. The result is stable only while the caller holds the
+/// volume's lock.
 pub fn is_sent(pools: &Pools, snapshot: SnapshotId) -> bool {
     pools.lock(lock_of(snapshot)).try_write().is_none()
 }
@@ -195,8 +196,8 @@ type Slot = Mutex<Vec<OwnedSemaphorePermit>>;
 impl Default for SendSlots {
     fn default() -> Self {
         SendSlots {
-            all: Arc::new(Semaphore::new(AT_ONCE)),
-            first: Arc::new(Semaphore::new(AT_ONCE - 1)),
+            all: Arc::new(Semaphore::new(MAX_CONCURRENT_SENDS)),
+            first: Arc::new(Semaphore::new(MAX_CONCURRENT_SENDS - 1)),
             taken: Mutex::default(),
         }
     }
@@ -206,7 +207,7 @@ impl SendSlots {
     async fn wait(&self, copy: VolumeId, is_first: bool) -> Arc<Slot> {
         let mut acquired = Vec::new();
         for permits in is_first.then_some(&self.first).into_iter().chain([&self.all]) {
-            // Nobody closes them.
+            // The semaphores are never closed.
             acquired.extend(permits.clone().acquire_owned().await);
         }
         let slot = Arc::new(Mutex::new(acquired));
@@ -216,8 +217,8 @@ impl SendSlots {
         slot
     }
 
-    /// Frees the slot of a transfer that waits for its receiver. If that returns, the transfer ends without a slot: it
-    /// holds locks, for which those with a slot may wait.
+    /// Frees the slot of a transfer that waits for its receiver. If the receiver returns, the transfer finishes without
+    /// a slot, because it holds locks for which transfers with a slot may be waiting.
     fn release(&self, copy: VolumeId) {
         let slot = self.taken.lock().unwrap_or_else(PoisonError::into_inner).remove(&copy);
         if let Some(slot) = slot.as_ref().and_then(Weak::upgrade) {
@@ -239,15 +240,15 @@ async fn noted(states: &Scratch) -> Result<Vec<(VolumeId, SnapshotId)>, StepErro
     states.noted().await.map_err(|error| StepError::Host(format!("cannot read snapshot records: {error}")))
 }
 
-/// Takes the state that this copy brings last, so that the next one can begin with it. Of the earlier ones, those stay that
-/// the receiver has, even if all of it is sent again: until that has come, its copy is the one that it has.
+/// Takes the snapshot that this transfer sends last, as the base for the next transfer. Earlier bases are kept if the
+/// receiver has them, even during a full resend: the old copy stays in use until that is complete.
 async fn keep_state(states: &Scratch, store: &Store, request: &Request) -> Result<(), StepError> {
     let volume = request.source;
     let next = request.snapshots.last().map(|(state, _)| *state);
     // A receiver that resumes after a disconnect does not report what it has.
-    let goes_on = request.describes && request.have.is_empty();
+    let is_resumed = request.describes && request.have.is_empty();
     let has = |state: SnapshotId| request.have.contains(&state.into()) || request.replaces.contains(&state.into());
-    for (_, state) in noted(states).await?.into_iter().filter(|(of, _)| *of == volume && !goes_on) {
+    for (_, state) in noted(states).await?.into_iter().filter(|(of, _)| *of == volume && !is_resumed) {
         if next != Some(state) && !has(state) {
             states.end(store, volume, state).await;
         }
@@ -258,8 +259,8 @@ async fn keep_state(states: &Scratch, store: &Store, request: &Request) -> Resul
     Ok(store.snapshots.take(volume, next).await?)
 }
 
-/// Locks the volumes of a round, notes the states that the caller is about to take, and removes those that the keeper does
-/// not have. Returns the pool of each state, and the locks.
+/// Locks the volumes of a round, records the states that the caller is about to take, and removes earlier states that
+/// the keeper does not have. Returns the store of each state, and the locks.
 pub async fn prepare(ctx: &Context, request: &RoundRequest) -> Result<(Vec<Store>, Vec<VolumeGuard>), StepError> {
     let pools = &ctx.pools;
     let notes = states(&ctx.pools, request.keeper);
@@ -281,12 +282,12 @@ pub async fn prepare(ctx: &Context, request: &RoundRequest) -> Result<(Vec<Store
     Ok((stores, held))
 }
 
-/// Removes the states that were kept for copies which are not made any more.
+/// Removes the base snapshots of standby copies that are no longer updated.
 pub async fn sweep(ctx: &Context) {
     let view = ctx.cluster.view();
     let pools = &ctx.pools;
     let open: Vec<Store> = pools.open().into_iter().map(|(_, store)| store).collect();
-    let is_all = open.len() == view.pools.len();
+    let are_all_pools = open.len() == view.pools.len();
     let keepers = fs::read_dir(directory(pools)).into_iter().flatten().flatten();
     let keepers: Vec<NodeId> = keepers.filter_map(|keeper| keeper.file_name().to_str()?.parse().ok()).collect();
     for keeper in keepers {
@@ -295,12 +296,13 @@ pub async fn sweep(ctx: &Context) {
             let is_kept = view.volume_owner(volume) == Some(ctx.me)
                 && view.is_copied_to(keeper, volume)
                 && may_return(&view, keeper, ctx.clock.now());
-            // A guest must be able to start meanwhile. Another member may get its first copy, which can take days.
+            // Do not wait for the lock: another member's first copy can hold it for days, and a guest must be able to
+            // start.
             if !is_kept
                 && let Some(_held) = pools.lock(volume).try_snapshot()
                 && !is_sent(pools, state)
             {
-                states.remove(volume, state, &open, is_all).await;
+                states.remove(volume, state, &open, are_all_pools).await;
             }
         }
     }
@@ -310,16 +312,19 @@ pub async fn sweep(ctx: &Context) {
 fn may_return(view: &ClusterState, node: NodeId, now: Timestamp) -> bool {
     view.members.get(&node).is_some_and(|member| match member.health {
         Health::Online => true,
-        Health::Offline { since } => now < since.plus_secs(AWAY),
+        Health::Offline { since } => now < since.plus_secs(MAX_OFFLINE_SECS),
     })
 }
 
 /// Returns an instance with its owner, if `node` keeps a copy of it and its disk is not being moved or replaced.
 pub fn original(view: &ClusterState, node: NodeId, id: InstanceId) -> Option<(&Instance, (NodeId, Epoch))> {
-    let instance = view.instances.get(&id).filter(|_| view.is_keeper(node, id))?;
+    let instance = view.instances.get(&id)?;
+    if !view.is_assigned_standby(node, id) {
+        return None;
+    }
     let Placement::On { node: owner, epoch } = instance.placement else { return None };
     let is_replaced = instance.job().is_some();
-    let is_there = instance.made() && !is_replaced && instance.run.intent != Intent::Deleted;
+    let is_there = instance.has_root_volume() && !is_replaced && instance.run.intent != Intent::Deleted;
     is_there.then_some((instance, (owner, epoch)))
 }
 
@@ -346,7 +351,7 @@ mod tests {
         assert!(!waits(&state, 0), "it was removed");
         for (health, after_a_day) in [(Health::Online, true), (Health::Offline { since }, false)] {
             state.members.insert(NodeId(2), Member { health, ..testing::member(NodeId(2), "node2") });
-            assert_eq!((waits(&state, AWAY - 1), waits(&state, AWAY)), (true, after_a_day));
+            assert_eq!((waits(&state, MAX_OFFLINE_SECS - 1), waits(&state, MAX_OFFLINE_SECS)), (true, after_a_day));
         }
     }
 
@@ -354,11 +359,11 @@ mod tests {
     async fn first_copies_leave_a_turn_to_the_others() {
         let slots = SendSlots::default();
         let take = |copy: usize, is_first| slots.wait(VolumeId(Uuid::from_u128(copy as u128)), is_first).now_or_never();
-        let _sent: Vec<_> = (1..AT_ONCE).map(|copy| take(copy, true).expect("there are turns")).collect();
-        assert!(take(AT_ONCE, true).is_none());
-        assert!(take(AT_ONCE, false).is_some());
+        let _sent: Vec<_> = (1..MAX_CONCURRENT_SENDS).map(|copy| take(copy, true).expect("there are turns")).collect();
+        assert!(take(MAX_CONCURRENT_SENDS, true).is_none());
+        assert!(take(MAX_CONCURRENT_SENDS, false).is_some());
         slots.release(VolumeId(Uuid::from_u128(1)));
-        assert!(take(AT_ONCE, true).is_some(), "a transfer that waits for its receiver holds no slot");
+        assert!(take(MAX_CONCURRENT_SENDS, true).is_some(), "a transfer that waits for its receiver holds no slot");
     }
 
     #[tokio::test]

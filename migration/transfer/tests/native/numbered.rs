@@ -52,7 +52,8 @@ impl Native for Numbered {
     async fn send(
         &self,
         id: VolumeId,
-        (base, point): (Option<SnapshotId>, SnapshotId),
+        base: Option<SnapshotId>,
+        point: SnapshotId,
         out: &mut (dyn AsyncWrite + Send + Unpin),
         _: &Progress,
     ) -> Result<(), Error> {

@@ -11,13 +11,13 @@ use basalt_pools::layout::{custom_volume, volume_accounting};
 use basalt_step::StepError;
 use basalt_storage::Store;
 
-use super::belongs;
+use super::belongs_on_member;
 use super::steps::HostStep;
 use crate::volume::execute::{check_reserve, copy, remove_snapshot, run_job, snapshot_size, take_snapshot};
 use crate::volume::plan::VolumeStep;
 use crate::{Agent, Context};
 
-/// Executes one step. Returns what the cluster has to know of it.
+/// Executes one step. Returns the report to send to the cluster, if any.
 pub(super) async fn perform(
     agent: &Arc<Agent>,
     view: &StateView,
@@ -35,7 +35,7 @@ pub(super) async fn perform(
             let result = resize(&store, volume, size).await;
             let is_down =
                 result.is_err() && view.is_shared_pool(&volume.pool) && store.volumes.fault().await?.is_some();
-            if is_down || result.as_ref().is_err_and(StepError::passes) {
+            if is_down || result.as_ref().is_err_and(StepError::is_transient) {
                 return result.map(|()| None);
             }
             if let Err(why) = &result {
@@ -60,13 +60,13 @@ pub(super) async fn perform(
         HostStep::Destroy => {
             destroy(ctx, volume, &store).await?;
             agent.volumes.sizes.forget(volume.id);
-            // That of a failed one stays until its user has seen why.
+            // The record of a failed volume stays, so that its user can see the reason.
             (volume.stage == Stage::Deleting).then_some(Report::Gone)
         }
     })
 }
 
-/// Returns the report on a step that has failed; `None` if it has to be repeated until it succeeds.
+/// Returns the report for a failed step; `None` if the step must be retried until it succeeds.
 pub(super) fn failure(step: HostStep, reason: String) -> Option<Report> {
     match step {
         HostStep::Volume(VolumeStep::Create) => Some(Report::Failed { reason }),
@@ -77,7 +77,7 @@ pub(super) fn failure(step: HostStep, reason: String) -> Option<Report> {
 }
 
 async fn ensure(ctx: &Context, view: &StateView, volume: &CustomVolume, store: &Store) -> Result<(), StepError> {
-    let _held = ctx.pools.lock(volume.id).write().await;
+    let _guard = ctx.pools.lock(volume.id).write().await;
     let to = custom_volume(store, volume);
     match &volume.origin {
         Origin::Empty => Ok(store.volumes.ensure(&to, basalt_storage::Origin::Empty).await.map(drop)?),
@@ -89,7 +89,7 @@ async fn ensure(ctx: &Context, view: &StateView, volume: &CustomVolume, store: &
 
 async fn resize(store: &Store, volume: &CustomVolume, size: Option<u64>) -> Result<(), StepError> {
     match volume.content {
-        // It never changes.
+        // An ISO image never changes its size.
         Content::Iso => Ok(()),
         Content::Files if !store.volumes.limits_files() => Ok(()),
         Content::Files | Content::Block => Ok(store.volumes.resize(volume.id, size, volume_accounting(volume)).await?),
@@ -110,44 +110,44 @@ async fn take(agent: &Arc<Agent>, volume: Volume<'_>, snapshot: SnapshotId) -> R
         let locked = LockedVolumes::lock(&agent.migration, volume.state, &[(volume.id, snapshot)]).await?;
         return locked.take(&agent.for_migration()).await;
     }
-    let _held = agent.ctx.pools.lock(volume.id).snapshot().await;
+    let _guard = agent.ctx.pools.lock(volume.id).snapshot().await;
     take_snapshot(&agent.ctx, volume, snapshot).await
 }
 
-/// Removes a volume, once a quorum confirms that nobody wants it any more.
+/// Removes a volume, once a quorum confirms that it is being deleted or has failed.
 async fn destroy(ctx: &Context, volume: &CustomVolume, store: &Store) -> Result<(), StepError> {
     if !matches!(confirmed(ctx, volume).await?.stage, Stage::Deleting | Stage::Failed { .. }) {
         return Err(StepError::Overtaken);
     }
-    let _held = ctx.pools.lock(volume.id).write().await;
+    let _guard = ctx.pools.lock(volume.id).write().await;
     Ok(store.volumes.destroy(volume.id).await?)
 }
 
-/// Removes a volume that does not belong here, if a quorum confirms that: it was deleted, or a move has left it.
+/// Removes a volume that was deleted or has moved away, once a quorum confirms that it does not belong here.
 pub(super) async fn remove_leftover(agent: &Agent, pool: &PoolName, id: VolumeId) -> Result<(), StepError> {
     let ctx = &agent.ctx;
     let store = ctx.pools.get(pool)?;
-    let _held = ctx.pools.lock(id).write().await;
+    let _guard = ctx.pools.lock(id).write().await;
     let Some(found) = store.volumes.find(id).await? else { return Ok(()) };
     let fresh = state(ctx).await?;
     // No move leaves a copy with the current epoch: someone may have installed the owner's disk here.
     let is_present = fresh.volumes.get(&id).is_some_and(|volume| volume.epoch == found.epoch);
-    if is_present || belongs(&fresh, ctx.me, id, pool) || !fresh.may_remove(id, found.epoch) {
+    if is_present || belongs_on_member(&fresh, ctx.me, id, pool) || !fresh.may_remove(id, found.epoch) {
         return Ok(());
     }
-    preserve::volume(&agent.migration, &fresh, (&store, pool), &found).await?;
+    preserve::volume(&agent.migration, &fresh, &store, pool, &found).await?;
     tracing::info!(volume = %id, %pool, "removing a volume that no longer belongs here");
-    // If it is a standby copy, nobody must take it for one that is there.
+    // If the volume is a standby copy, stop reporting the copy before it is destroyed.
     ctx.pools.copies.forget(id.original(ctx.me)).await;
     Ok(store.volumes.destroy(id).await?)
 }
 
-/// Returns the state as a quorum knows it now.
+/// Returns the cluster state from a linearizable read.
 async fn state(ctx: &Context) -> Result<StateView, StepError> {
     ctx.cluster.linearizable().await.map_err(|error| StepError::NoQuorum(error.to_string()))
 }
 
-/// Returns the volume as a quorum knows it now.
+/// Returns the volume's record from a linearizable read.
 async fn confirmed(ctx: &Context, volume: &CustomVolume) -> Result<CustomVolume, StepError> {
     let fresh = state(ctx).await?;
     fresh.volumes.get(&volume.id).cloned().ok_or(StepError::Overtaken)

@@ -1,4 +1,4 @@
-//! Adds to the plan of a custom volume what the task of an instance does for a root volume: resizing, deletion and reports.
+//! Extends the shared volume plan for custom volumes with resizing, deletion and reports.
 
 use basalt_model::SnapshotId;
 use basalt_model::volume::{CustomVolume, Report, Stage};
@@ -9,7 +9,7 @@ use crate::volume::plan::{self, Desired, FoundVolume, MISSING, Plan, SnapshotReq
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Actual {
     pub(super) volume: Option<FoundVolume>,
-    /// Whether it got its size since the last edit of its configuration.
+    /// Whether the size has been applied since the last edit of the volume's configuration.
     pub(super) has_size: bool,
 }
 
@@ -26,7 +26,7 @@ pub(super) enum Step {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum HostStep {
     Volume(VolumeStep),
-    /// Gives the volume its size or its limit.
+    /// Sets the volume's size or quota.
     Resize(Option<u64>),
 
     /// Removes the volume with its snapshots.
@@ -57,14 +57,14 @@ pub(super) fn plan(wanted: &CustomVolume, snapshots: &[SnapshotRequest], actual:
     }
 }
 
-/// Whether there may be something to do for a volume. This is known without asking the host.
+/// Whether a volume may have work, judging only from the cluster state.
 pub(super) fn has_work(wanted: &CustomVolume, snapshots: &[SnapshotRequest], has_size: bool) -> bool {
     let volume = Some(FoundVolume { epoch: wanted.epoch, complete: true });
     !plan(wanted, snapshots, Actual { volume, has_size }).is_empty()
 }
 
-/// Answers all requests that wait for the volume, which cannot be used. A deleted one is gone for its user: if its pool comes
-/// back, it is removed then.
+/// Returns the reports that end all requests for an unusable volume. A volume that is being deleted is reported as
+/// gone; its data is removed if the pool comes back.
 pub(super) fn give_up(wanted: &CustomVolume, snapshots: &[SnapshotRequest], why: &str) -> Vec<Report> {
     let reason = why.to_owned();
     match wanted.stage {

@@ -15,18 +15,19 @@ use crate::volume::execute::defer_removals;
 use crate::volume::plan::{FoundVolume, SnapshotRequest, VolumeStep, requests};
 use crate::{Agent, Context, tasks};
 
-/// Looks after one volume until shutdown, or until nothing is left of it here.
+/// Reconciles one volume until shutdown, or until the volume no longer exists on this host.
 pub(super) async fn run(agent: Arc<Agent>, id: VolumeId, notify: Arc<Notify>) {
     tasks::run(
         agent,
         |agent| &agent.volumes.tasks,
-        (id, notify),
-        |agent, id, patient| async move { pass(&agent, id, patient).await },
+        id,
+        notify,
+        |agent, id, may_retry| async move { pass(&agent, id, may_retry).await },
     )
     .await;
 }
 
-async fn pass(agent: &Arc<Agent>, id: VolumeId, patient: bool) -> Pass {
+async fn pass(agent: &Arc<Agent>, id: VolumeId, may_retry: bool) -> Pass {
     let ctx = &agent.ctx;
     let view = ctx.cluster.view();
     let Some(volume) = view.volumes.get(&id).filter(|volume| volume.owner == ctx.me) else {
@@ -36,29 +37,29 @@ async fn pass(agent: &Arc<Agent>, id: VolumeId, patient: bool) -> Pass {
         return Pass::Done;
     }
     if let Some(pool) = view.pools.get(&volume.pool) {
-        agent.background.pool_is_open(ctx, pool).await;
+        agent.background.wait_for_pool(ctx, pool).await;
     }
     let mut snapshots = requests(&view, id);
     defer_removals(ctx, &view, id, &mut snapshots);
     let found = match find(ctx, volume).await {
         Ok(found) => found,
-        Err(why) => return without_pool(ctx, &view, volume, &snapshots, why, patient).await,
+        Err(why) => return without_pool(ctx, &view, volume, &snapshots, why, may_retry).await,
     };
     let actual = Actual { volume: found, has_size: agent.volumes.sizes.has(volume) };
     let steps = steps::plan(volume, &snapshots, actual);
     if steps.is_empty() {
         return Pass::Done;
     }
-    let mut stays = None;
+    let mut removal_error = None;
     for step in steps {
         let report = match step {
             Step::Notify(report) => Some(report),
-            Step::Host(step) => match run_steps(agent, &view, volume, step, patient).await {
+            Step::Host(step) => match run_steps(agent, &view, volume, step, may_retry).await {
                 Ok(report) => report,
                 Err(StepError::Overtaken) => return Pass::Again,
-                // A snapshot that cannot be removed now does not keep the others.
+                // A snapshot that cannot be removed now must not block the remaining steps.
                 Err(why) if matches!(step, HostStep::Volume(VolumeStep::RemoveSnapshot(_))) => {
-                    stays = Some(why);
+                    removal_error = Some(why);
                     None
                 }
                 Err(why) => return Pass::Later(why),
@@ -70,7 +71,7 @@ async fn pass(agent: &Arc<Agent>, id: VolumeId, patient: bool) -> Pass {
             return Pass::Later(why);
         }
     }
-    stays.map_or(Pass::Again, Pass::Later)
+    removal_error.map_or(Pass::Again, Pass::Later)
 }
 
 /// Removes a volume that was deleted while this member was away, or that a move has left here.
@@ -100,10 +101,10 @@ async fn without_pool(
     volume: &CustomVolume,
     snapshots: &[SnapshotRequest],
     why: StepError,
-    patient: bool,
+    may_retry: bool,
 ) -> Pass {
     let is_closed = || ctx.pools.get(&volume.pool).is_err();
-    if !patient || volume.stage == Stage::Deleting && is_closed() {
+    if !may_retry || volume.stage == Stage::Deleting && is_closed() {
         let reason = hinted(view, ctx.me, &why.to_string(), &[]);
         for report in steps::give_up(volume, snapshots, &reason) {
             if let Err(why) = notify(ctx, volume, report).await {
@@ -114,27 +115,27 @@ async fn without_pool(
     Pass::Later(why)
 }
 
-/// Executes a step. Returns the report on it.
+/// Executes a step. Returns the report to send, if any.
 async fn run_steps(
     agent: &Arc<Agent>,
     view: &StateView,
     volume: &CustomVolume,
     step: HostStep,
-    patient: bool,
+    may_retry: bool,
 ) -> Result<Option<Report>, StepError> {
     let ctx = &agent.ctx;
     let is_long = matches!(step, HostStep::Volume(VolumeStep::Create | VolumeStep::RunJob(_)));
-    let semaphore = if is_long { &agent.making } else { &agent.working };
-    // A sender outside takes any time, and must not keep others waiting.
+    let semaphore = if is_long { &agent.creation_permits } else { &agent.step_permits };
+    // An external upload can take arbitrarily long, so it must not hold a permit.
     let _permit = if Volume::custom(view, volume).awaits_content() { None } else { semaphore.acquire().await.ok() };
     tracing::debug!(volume = %volume.id, ?step, "working");
     ctx.metrics.steps.inc();
     let done = tokio::select! {
         done = execute::perform(agent, view, volume, step) => done,
-        () = overtaken(&*ctx.cluster, volume), if is_long => return Err(StepError::Overtaken),
+        () = wait_for_stage_change(&*ctx.cluster, volume), if is_long => return Err(StepError::Overtaken),
     };
     let error = match done {
-        Err(error) if error != StepError::Overtaken && !(patient && error.passes()) => error,
+        Err(error) if error != StepError::Overtaken && !(may_retry && error.is_transient()) => error,
         done => return done,
     };
     let error = error.with_fault(&volume.pool, ctx.pools.fault(&volume.pool));
@@ -145,8 +146,8 @@ async fn run_steps(
     Ok(Some(report))
 }
 
-/// Waits until the volume has got into another stage, as when its user deletes it.
-async fn overtaken(cluster: &dyn Cluster, volume: &CustomVolume) {
+/// Waits until the volume's stage changes, for example because its user deletes it.
+async fn wait_for_stage_change(cluster: &dyn Cluster, volume: &CustomVolume) {
     let mut view = cluster.view();
     while view.volumes.get(&volume.id).is_some_and(|now| now.stage == volume.stage) {
         view = cluster.changed_since(view.version).await;

@@ -11,8 +11,8 @@ use basalt_model::restriction::remedy;
 use basalt_runtime::fs;
 use basalt_step::StepError;
 
-/// Builds the disk for a host directory or file that a guest mounts. For `within` see [`source`]. `None` if there is no
-/// such directory or file, and the guest can do without.
+/// Builds the disk for a host directory or file that a guest mounts. For `within` see [`source`]. `None` if the source
+/// is missing and the device is optional.
 pub(super) fn mount(device: &str, mount: &Mount, within: Option<&[String]>) -> Result<Option<Disk>, StepError> {
     if !mount.required && is_missing(device, &mount.source) {
         return Ok(None);
@@ -41,7 +41,7 @@ pub(super) async fn is_block_device(source: &str) -> bool {
     tokio::fs::metadata(source).await.is_ok_and(|found| found.file_type().is_block_device())
 }
 
-/// Whether there is no such directory or file. One whose server has ended, as with FUSE, is not there either.
+/// Whether the source is missing. A disconnected FUSE mount or a stale network mount counts as missing.
 fn is_missing(device: &str, source: &str) -> bool {
     let gone =
         [ErrorKind::NotFound, ErrorKind::NotADirectory, ErrorKind::NotConnected, ErrorKind::StaleNetworkFileHandle];
@@ -52,9 +52,8 @@ fn is_missing(device: &str, source: &str) -> bool {
     missing
 }
 
-/// The disk of a virtual machine that has a path too, as all disks once had to; the path is ignored. `None` for a directory,
-/// and for a file from a profile, which is more likely meant for containers. `own` says
-/// that the device is not from a profile.
+/// Converts a VM's disk device that has a `path` to a drive, ignoring the path. `None` for a directory, and for a file
+/// from a profile, which is more likely meant for containers. `own` means that the device is not from a profile.
 pub(super) fn drive_with_path(mount: &Mount, own: bool) -> Option<Drive> {
     let is_drive = match fs::metadata(&mount.source) {
         Ok(found) => found.file_type().is_block_device() || own && found.is_file(),
@@ -67,7 +66,7 @@ pub(super) fn drive_with_path(mount: &Mount, own: bool) -> Option<Drive> {
 /// directories: in a directory shared with the host, a guest may have created a link that points elsewhere.
 fn source(device: &str, source: &str, within: Option<&[String]>) -> Result<PathBuf, StepError> {
     let Some(directories) = within else { return Ok(source.into()) };
-    // It may be mounted later.
+    // Not a permanent refusal: the source may be mounted later.
     let real = fs::canonicalize(source);
     let real = real.map_err(|error| StepError::Host(format!("device {device}: {source}: {error}")))?;
     let inside = |directory: &String| fs::canonicalize(directory).is_ok_and(|directory| real.starts_with(directory));
@@ -132,7 +131,7 @@ mod tests {
         assert_eq!(asked("data"), Ok(open.canonicalize().unwrap().join("data")));
         assert_eq!(asked("in"), Ok(open.canonicalize().unwrap().join("data")));
         let refused = asked("out").unwrap_err();
-        assert!(refused.to_string().contains("restricted.devices.disk.paths") && !refused.is_of_host());
-        assert!(asked("missing").unwrap_err().is_of_host(), "it may be mounted later");
+        assert!(refused.to_string().contains("restricted.devices.disk.paths") && !refused.is_host_condition());
+        assert!(asked("missing").unwrap_err().is_host_condition(), "it may be mounted later");
     }
 }

@@ -9,7 +9,7 @@ use basalt_runtime::fs;
 use basalt_step::StepError;
 use rustix::fs::{major, minor};
 
-/// Builds the device file. `None` if this member has no such device, and the container can do without.
+/// Builds the device file. `None` if this member has no such device and the device is optional.
 pub(super) fn build(name: &str, file: &device::DeviceFile) -> Result<Option<DeviceFile>, StepError> {
     let number = match file.number {
         Some(number) => number,
@@ -19,7 +19,7 @@ pub(super) fn build(name: &str, file: &device::DeviceFile) -> Result<Option<Devi
                 tracing::info!(device = name, source = file.source, "skipping a device that is not there");
                 return Ok(None);
             }
-            // The host may find it later.
+            // Not a permanent refusal: the device may appear later.
             Err(error) => return Err(StepError::Host(format!("device {name}: source: {}: {error}", file.source))),
         },
     };

@@ -16,7 +16,7 @@ use sha2::{Digest, Sha256};
 
 use crate::Context;
 use crate::device::MissingDevices;
-use crate::volatile::Drawn;
+use crate::volatile::VolatileChanges;
 
 /// Prefix of our interface names on the host, followed by a digest of instance and device. The firewall rules of
 /// [`basalt_net::Confiner`] match it.
@@ -33,14 +33,20 @@ pub(crate) fn host_interface(id: InstanceId, device: &str) -> String {
 
 /// Returns the name inside the guest of each interface, by device: the configured one, else the one it had before, else
 /// the first free one. A running guest must not see an interface renamed because another one is gone.
-pub(crate) fn names(devices: &[(String, Device)], drawn: &mut Drawn<'_>) -> BTreeMap<String, String> {
+pub(crate) fn names(
+    devices: &[(String, Device)],
+    volatile_changes: &mut VolatileChanges<'_>,
+) -> BTreeMap<String, String> {
     let nics = || devices.iter().filter_map(|(device, parsed)| Some((device, parsed.nic()?)));
     let mut names: BTreeMap<String, String> =
         nics().filter_map(|(device, nic)| Some((device.clone(), nic.name.clone()?))).collect();
     let taken = |names: &BTreeMap<String, String>, name: &String| names.values().any(|taken| taken == name);
     for (device, _) in nics() {
-        let before = drawn.instance.spec.config.get(&keys::inside_name(device)).filter(|name| !taken(&names, name));
-        if let Some(before) = before.filter(|_| !names.contains_key(device)) {
+        let before =
+            volatile_changes.instance.spec.config.get(&keys::inside_name(device)).filter(|name| !taken(&names, name));
+        if let Some(before) = before
+            && !names.contains_key(device)
+        {
             names.insert(device.clone(), before.clone());
         }
     }
@@ -48,8 +54,8 @@ pub(crate) fn names(devices: &[(String, Device)], drawn: &mut Drawn<'_>) -> BTre
         if !names.contains_key(device) {
             let free = (0..).map(|n| format!("eth{n}")).find(|name| !taken(&names, name)).unwrap_or_default();
             // Virtual machines name their interfaces themselves.
-            if drawn.instance.spec.kind == Kind::Container {
-                drawn.set(&keys::inside_name(device), free.clone());
+            if volatile_changes.instance.spec.kind == Kind::Container {
+                volatile_changes.set(&keys::inside_name(device), free.clone());
             }
             names.insert(device.clone(), free);
         }
@@ -57,14 +63,14 @@ pub(crate) fn names(devices: &[(String, Device)], drawn: &mut Drawn<'_>) -> BTre
     names
 }
 
-/// Removes from `devices` the interfaces that would get a name that another one has by default: the running instance
-/// would briefly lose that one. At the next start, it gets another name.
+/// Removes from `devices` each interface whose configured name is the generated name of another interface, which the
+/// running instance would briefly lose. The next start generates a different name.
 pub(super) fn take_blocked(devices: &mut Vec<(String, Device)>, instance: &Instance) -> MissingDevices {
-    let drawn = |(device, parsed): &(String, Device)| {
+    let generated_name = |(device, parsed): &(String, Device)| {
         let name = instance.spec.config.get(&keys::inside_name(device))?;
         parsed.nic().filter(|nic| nic.name.is_none()).map(|_| (name.clone(), device.clone()))
     };
-    let holders: BTreeMap<String, String> = devices.iter().filter_map(drawn).collect();
+    let holders: BTreeMap<String, String> = devices.iter().filter_map(generated_name).collect();
     let mut blocked = MissingDevices::new();
     devices.retain(|(device, parsed)| {
         let name = parsed.nic().and_then(|nic| nic.name.as_ref());
@@ -80,11 +86,12 @@ pub(super) fn take_blocked(devices: &mut Vec<(String, Device)>, instance: &Insta
 pub(super) async fn build(
     ctx: &Context,
     view: &StateView,
-    (name, nic): (&str, &device::Nic),
+    name: &str,
+    nic: &device::Nic,
     inside: String,
-    drawn: &mut Drawn<'_>,
+    volatile_changes: &mut VolatileChanges<'_>,
 ) -> Result<Nic, StepError> {
-    let instance = drawn.instance;
+    let instance = volatile_changes.instance;
     let logical = port::of(view, instance).into_iter().find(|port| port.device == name);
     let (attachment, usual_mtu) = match (logical, &nic.parent) {
         (Some(port), _) => {
@@ -112,35 +119,47 @@ pub(super) async fn build(
     let key = keys::hwaddr(name);
     let mac = match nic.mac {
         Some(mac) => mac,
-        // It has that of the member's interface.
+        // These types use the MAC address of the host's interface.
         None if matches!(nic.parent, Parent::Ipvlan(_) | Parent::Physical(_)) => Mac([0; 6]),
-        None => drawn.draw(&key, || fresh_mac(view).to_string()).parse().map_err(|e| format!("{key}: {e}"))?,
+        None => volatile_changes
+            .get_or_generate(&key, || generate_mac(view).to_string())
+            .parse()
+            .map_err(|e| format!("{key}: {e}"))?,
     };
     let host_name = host_interface(instance.id, name);
-    if nic.parent.has_other_end() {
-        drawn.draw(&keys::host_name(name), || host_name.clone());
+    if nic.parent.has_host_peer() {
+        volatile_changes.get_or_generate(&keys::host_name(name), || host_name.clone());
     }
     let mtu = nic.mtu.or(usual_mtu).or_else(|| vm_mtu(view, instance, nic, &host_name));
     Ok(Nic { device: name.to_owned(), name: inside, host_name, attachment, mac, mtu })
 }
 
-/// Returns the MTU of a VM's interface on a bridge that spans the cluster, unless it is the usual one. A container takes
-/// that of the bridge by itself. An attached tap keeps its MTU: the VM would lose the interface for a new one.
+/// Returns the MTU of a VM's interface on a bridge that spans the cluster, unless it is 1500. Containers inherit the
+/// bridge's MTU. An attached tap keeps its MTU, because a change would make the VM's interface be replaced.
 fn vm_mtu(view: &StateView, instance: &Instance, nic: &device::Nic, tap: &str) -> Option<u32> {
-    const USUAL: u32 = 1500;
+    const DEFAULT_MTU: u32 = 1500;
     let network = view.network_on(&instance.project, nic);
-    let network = network.filter(|_| instance.spec.kind == Kind::VirtualMachine)?;
+    let network = network?;
+    if instance.spec.kind != Kind::VirtualMachine {
+        return None;
+    }
     let link = std::path::Path::new("/sys/class/net").join(tap);
     let present = if fs::exists(link.join("master")) { fs::read_to_string(link.join("mtu")).ok() } else { None };
     let present = present.as_deref().map(str::trim);
     let own = network.text(bridge::BRIDGE_MTU.name());
     // The bridge may have spanned the cluster when the VM started.
-    let mtu = if network.spans() { present.or(own) } else { present.filter(|_| present == own) }?;
-    mtu.parse().ok().filter(|mtu| *mtu != USUAL)
+    let mtu = if network.spans() {
+        present.or(own)
+    } else if present == own {
+        present
+    } else {
+        None
+    }?;
+    mtu.parse().ok().filter(|mtu| *mtu != DEFAULT_MTU)
 }
 
-/// Draws a MAC address that no instance in the cluster has, with the prefix customary for LXC guests.
-fn fresh_mac(view: &StateView) -> Mac {
+/// Generates a MAC address that no instance in the cluster has, with the prefix customary for LXC guests.
+fn generate_mac(view: &StateView) -> Mac {
     let [first, second, third] = MAC_PREFIX;
     let mut rng = rand::rng();
     loop {
@@ -176,18 +195,18 @@ mod tests {
         };
         let [a, b, c] = ["a", "b", "c"].map(str::to_owned);
         let mut instance = testing::instance("c1");
-        let mut drawn = Drawn::new(&instance);
+        let mut volatile_changes = VolatileChanges::new(&instance);
         let all = [(a.clone(), nic(None)), (b.clone(), nic(None)), (c.clone(), nic(Some("eth0")))];
-        let first = names(&all, &mut drawn);
+        let first = names(&all, &mut volatile_changes);
         assert_eq!(first, testing::map(&[("a", "eth1"), ("b", "eth2"), ("c", "eth0")]));
-        let changes = drawn.into_changes();
+        let changes = volatile_changes.into_changes();
         instance.spec.config.extend(changes.into_iter().filter_map(|(key, value)| Some((key, value?))));
-        let mut drawn = Drawn::new(&instance);
-        assert_eq!(names(&all[1..2], &mut drawn), testing::map(&[("b", "eth2")]), "although eth0 is free");
-        assert!(drawn.into_changes().is_empty());
+        let mut volatile_changes = VolatileChanges::new(&instance);
+        assert_eq!(names(&all[1..2], &mut volatile_changes), testing::map(&[("b", "eth2")]), "although eth0 is free");
+        assert!(volatile_changes.into_changes().is_empty());
         // Another device was given that name since. A running instance does not lose the first one for it.
         let mut named = vec![(a, nic(Some("eth2"))), (b, nic(None))];
-        assert_eq!(names(&named, &mut Drawn::new(&instance)), testing::map(&[("a", "eth2"), ("b", "eth0")]));
+        assert_eq!(names(&named, &mut VolatileChanges::new(&instance)), testing::map(&[("a", "eth2"), ("b", "eth0")]));
         let blocked = take_blocked(&mut named, &instance);
         assert_eq!((named.len(), named[0].0.as_str(), blocked[0].0.as_str()), (1, "b", "a"));
         assert!(take_blocked(&mut vec![(c, nic(Some("eth2")))], &instance).is_empty(), "no device has it");

@@ -1,4 +1,4 @@
-//! What devices are made from on this member. A running instance can do without it, but one that starts cannot.
+//! Checks that the host paths and interfaces behind devices exist. A start needs them; a running instance does not.
 
 use basalt_driver::GuestSpec;
 use basalt_driver::host::interface_exists;
@@ -11,9 +11,6 @@ use basalt_step::StepError;
 use crate::Context;
 
 /// Checks that a running instance, whose specification is `guest`, could start again with its devices.
-///
-/// # Errors
-/// Names the device, and what is missing on this member.
 pub(crate) fn check(view: &StateView, instance: &Instance, guest: &GuestSpec) -> Result<(), StepError> {
     for disk in &guest.disks {
         if let Err(error) = fs::metadata(&disk.source) {
@@ -22,15 +19,12 @@ pub(crate) fn check(view: &StateView, instance: &Instance, guest: &GuestSpec) ->
             return Err(StepError::Host(format!("device {device}: source: {source}: {error}")));
         }
     }
-    // One that is in a running instance comes back when that stops.
+    // A physical interface is inside the running instance, and returns to the host when the instance stops.
     check_links(view, instance, guest, |parent| !matches!(parent, Parent::Physical(_)))
 }
 
-/// Checks that an instance that is down could start with its interfaces: LXC only says `Invalid argument` if one that they
-/// share is missing, and an engine that looks up a missing bridge makes the kernel load the module of that name.
-///
-/// # Errors
-/// Names the device, and what is missing on this member.
+/// Checks that the parent interfaces of a stopped instance exist. LXC only says `Invalid argument` if one is missing,
+/// and an engine that looks up a missing bridge makes the kernel load the module of that name.
 pub(crate) fn check_interfaces(
     ctx: &Context,
     view: &StateView,
@@ -49,10 +43,10 @@ fn check_links(
     for (name, device) in view.parsed_devices(&instance.project, &instance.spec) {
         // A device of a profile may be for the other type of instances.
         let is_used = guest.nics.iter().any(|nic| nic.device == name);
-        // The agent makes the bridges of networks, however an interface names them.
-        let is_made = |nic: &Nic| view.network_on(&instance.project, nic).is_some();
-        let nic = device.nic().filter(|nic| is_used && !is_made(nic));
-        let link = nic.filter(|nic| must_exist(&nic.parent)).and_then(needed);
+        // The agent creates the bridges of managed networks, whichever key of the device names them.
+        let is_managed = |nic: &Nic| view.network_on(&instance.project, nic).is_some();
+        let nic = device.nic().filter(|nic| is_used && !is_managed(nic));
+        let link = nic.filter(|nic| must_exist(&nic.parent)).and_then(required_parent);
         if let Some((what, link)) = link.filter(|(_, link)| !interface_exists(link)) {
             let owner = instance.placement.owner().and_then(|(owner, _)| view.members.get(&owner));
             let member = owner.map_or_else(|| "this member".to_owned(), |owner| format!("member {}", owner.name));
@@ -62,11 +56,11 @@ fn check_links(
     Ok(())
 }
 
-/// Returns the interface that must be there before the instance starts, and what it is.
-fn needed(nic: &Nic) -> Option<(&'static str, &str)> {
+/// Returns the kind and name of the host interface that must exist before the instance starts.
+fn required_parent(nic: &Nic) -> Option<(&'static str, &str)> {
     match &nic.parent {
         Parent::Bridge(bridge) => Some(("bridge", bridge.as_str())),
-        // That of a VLAN is made if it is missing.
+        // A VLAN interface is created on demand, so only its parent must exist.
         Parent::Ipvlan(Ipvlan { link, .. }) | Parent::Macvlan(link) => {
             Some(("interface", nic.shared_vlan().map_or(link.as_str(), |(_, parent, _)| parent)))
         }

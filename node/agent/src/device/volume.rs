@@ -32,12 +32,13 @@ pub(crate) struct Files {
     pub(crate) root: Root,
 }
 
-/// Builds the disk for a volume, and names its files. `None` if it is not there, and the guest can do without.
+/// Builds the disk for a volume, with its [`Files`] if it is a file system. `None` if it is missing and optional.
 pub(super) async fn build(
     ctx: &Context,
     view: &StateView,
     instance: &Instance,
-    (device, wanted): (&str, &VolumeDisk),
+    device: &str,
+    wanted: &VolumeDisk,
     runs: bool,
 ) -> Result<Option<(Disk, Option<Files>)>, StepError> {
     let error = match attach(ctx, view, instance, device, wanted).await {
@@ -45,16 +46,16 @@ pub(super) async fn build(
         Err(error) => error,
     };
     let is_optional = !wanted.required && matches!(error, StepError::Host(_));
-    // Otherwise a guest that runs would lose a volume that is still there.
-    if is_optional && (!runs || answers(ctx, view, instance, wanted).await) {
+    // A running guest must not lose a volume only because its pool is unresponsive.
+    if is_optional && (!runs || pool_responds(ctx, view, instance, wanted).await) {
         tracing::info!(device, why = %error, "skipping a storage volume that is not there");
         return Ok(None);
     }
     Err(error.of_device(device))
 }
 
-/// Whether the pool says what it has of a volume.
-async fn answers(ctx: &Context, view: &StateView, instance: &Instance, wanted: &VolumeDisk) -> bool {
+/// Whether the pool responds to a lookup of the volume.
+async fn pool_responds(ctx: &Context, view: &StateView, instance: &Instance, wanted: &VolumeDisk) -> bool {
     let Some(volume) = view.volume_on(ctx.me, &instance.project, wanted) else { return true };
     match ctx.pools.get(&volume.pool) {
         Ok(store) => store.volumes.open(volume.id).await.is_ok(),
@@ -90,9 +91,9 @@ async fn attach(
         Attached::Directory(root) => {
             let within = PathBuf::from(&wanted.within);
             check(root.path.clone(), within.clone()).await?;
-            // The host mounts it for a container, which cannot reach the volume by itself.
+            // The host mounts the volume for a container, which cannot reach it directly.
             let mut options = MountOptions { shift: root.idmap_mounts, is_single: true, ..wanted.options.clone() };
-            // A privileged container could leave a device file for another one, which may open any.
+            // Without `nodev`, a privileged container could create a device file for another container to open.
             if !options.flags.contains(&MountFlag::NoDev) {
                 options.flags.push(MountFlag::NoDev);
             }
@@ -121,8 +122,8 @@ async fn check(root: PathBuf, within: PathBuf) -> Result<(), StepError> {
     }
 }
 
-/// Keeps the volumes of an instance as they are until the guards are dropped: their content may only be replaced while
-/// nobody uses them. Waits at most `limit` for each.
+/// Takes a read lock on each attached volume, so that its content cannot be replaced until the guards are dropped.
+/// Waits at most `limit` for each lock.
 pub(crate) async fn hold(ctx: &Context, id: InstanceId, limit: Duration) -> Result<Vec<VolumeGuard>, StepError> {
     let view = ctx.cluster.view();
     let Some(instance) = view.instances.get(&id) else { return Ok(Vec::new()) };
@@ -133,7 +134,7 @@ pub(crate) async fn hold(ctx: &Context, id: InstanceId, limit: Duration) -> Resu
         let busy = |why: &str| StepError::Busy(format!("storage volume {} {why}", volume.name));
         let held = tokio::time::timeout(limit, ctx.pools.lock(id).read()).await;
         guards.push(held.map_err(|_| busy("is being copied: start the instance afterwards"))?);
-        // Only now: work may have been requested since.
+        // Check after locking: a job may have been requested during the wait.
         let now = ctx.cluster.view();
         if let Some(why) = now.volumes.get(&id).and_then(|volume| now.volume_busy(volume)) {
             return Err(busy(why));

@@ -157,7 +157,7 @@ impl NodeFiles {
             return Err(PortError::Invalid(why.into()).into());
         }
         let store = self.pools.get(&pool).map_err(PortError::Unavailable)?;
-        let view = self.pools.snapshot_views.open(&store, self.pools.lock(id), (id, snapshot)).await;
+        let view = self.pools.snapshot_views.open(&store, self.pools.lock(id), id, snapshot).await;
         let view = view.map_err(|error| of_kind(error.kind(), answer(basalt_runtime::chain(&error))))?;
         let ids =
             view.shifted().filter(|map| map.base != 0).map_or_else(Ids::same, |map| Ids::range(map.base, map.size));
@@ -231,16 +231,16 @@ fn attributes(found: &Attributes, owners: &Owners) -> FileAttributes {
     }
 }
 
-/// An open file. It stays open whatever happens to the guest.
-struct Opened {
+/// An open file. It stays open even if the guest stops.
+struct GuestFile {
     file: Arc<File>,
     root: Arc<Root>,
-    /// The storage pool that it is in.
+    /// The storage pool that holds the file.
     pool: Option<PoolName>,
 }
 
 #[async_trait]
-impl OpenFile for Opened {
+impl OpenFile for GuestFile {
     async fn read_at(&self, offset: u64, length: usize) -> Result<Bytes, FileError> {
         let file = Arc::clone(&self.file);
         let read = move || {
@@ -304,13 +304,13 @@ impl OpenFile for Opened {
 }
 
 /// An open directory listing.
-struct Listed {
+struct GuestDirectory {
     listing: Arc<Mutex<Listing>>,
     owners: Arc<Owners>,
 }
 
 #[async_trait]
-impl OpenDir for Listed {
+impl OpenDir for GuestDirectory {
     async fn next(&mut self, count: usize) -> Result<Vec<FileEntry>, FileError> {
         let listing = Arc::clone(&self.listing);
         let owners = Arc::clone(&self.owners);
@@ -344,8 +344,8 @@ impl Files for NodeFiles {
         let open = move || {
             let (uid, gid) = root.owners().root()?;
             let file = identity::act_as(uid, gid, || root.open(&path, how))?;
-            let pool = pool.filter(|_| root.has(&file));
-            Ok(Opened { file: Arc::new(file), root: Arc::new(root), pool })
+            let pool = if pool.is_some() && root.has(&file) { pool } else { None };
+            Ok(GuestFile { file: Arc::new(file), root: Arc::new(root), pool })
         };
         Ok(Arc::new(blocking("open a guest's file", open).await?))
     }
@@ -353,7 +353,7 @@ impl Files for NodeFiles {
     async fn open_dir(&self, tree: Tree, path: &Path) -> Result<Box<dyn OpenDir>, FileError> {
         let path = path.to_owned();
         let (listing, owners) = self.act(tree, move |root| root.list(&path)).await?;
-        Ok(Box::new(Listed { listing: Arc::new(Mutex::new(listing)), owners }))
+        Ok(Box::new(GuestDirectory { listing: Arc::new(Mutex::new(listing)), owners }))
     }
 
     async fn mkdir(&self, tree: Tree, path: &Path, mode: u32) -> Result<(), FileError> {

@@ -31,7 +31,7 @@ const MAX_METADATA: u64 = 1 << 20;
 pub struct NodeMetadata {
     pub cluster: Arc<dyn Cluster>,
     pub pools: Arc<Pools>,
-    /// The directory of the only volume that this is for, if that has been opened.
+    /// Directory of the volume, if the caller has already opened it. This value then serves only that volume.
     pub opened: Option<PathBuf>,
 }
 
@@ -87,7 +87,7 @@ impl NodeMetadata {
 }
 
 impl NodeMetadata {
-    /// Replaces the files that the agent in a virtual machine has to write there, by template name. A copy of the
+    /// Replaces the rendered templates that a VM's guest agent installs, keyed by template name. A copy of the
     /// metadata, which gives the destination of each, is stored beside them.
     pub(crate) async fn offer(&self, id: InstanceId, files: BTreeMap<String, Vec<u8>>) -> Result<(), PortError> {
         let metadata = self.note(id, METADATA).await?.unwrap_or_default();

@@ -12,19 +12,17 @@ use basalt_pools::image_cache::ImageCache;
 use basalt_runtime::Shutdown;
 use sha2::{Digest, Sha256};
 
-/// Delay before copying. A new image is often needed at once by an instance, which fetches it itself: stay out of its
-/// way.
-const SETTLE: Duration = Duration::from_secs(3);
-/// Shortest time between two looks at the state.
-const CALM: Duration = Duration::from_millis(200);
-/// Delay before a retry after a failure.
-const AGAIN: Duration = Duration::from_secs(30);
+/// Delay before copying. An instance often fetches a new image at once, and replication must not compete with that.
+const REPLICATION_DELAY: Duration = Duration::from_secs(3);
+/// Shortest interval between two checks of the cluster state.
+const MIN_CHECK_INTERVAL: Duration = Duration::from_millis(200);
+const RETRY_INTERVAL: Duration = Duration::from_secs(30);
 
 /// Fetches the copies that this member must hold, until shutdown.
 pub async fn run(me: NodeId, cluster: Arc<dyn Cluster>, image_cache: Arc<ImageCache>, shutdown: Shutdown) {
     let mut view = cluster.view();
     loop {
-        let mut whole = true;
+        let mut all_fetched = true;
         for image in wanted(&view, me) {
             tokio::select! {
                 () = shutdown.cancelled() => return,
@@ -32,20 +30,20 @@ pub async fn run(me: NodeId, cluster: Arc<dyn Cluster>, image_cache: Arc<ImageCa
                     Ok(_) => announce(&*cluster, &image.fingerprint, me).await,
                     Err(error) => {
                         tracing::debug!(image = %image.fingerprint, %error, "cannot fetch a copy of the image yet");
-                        whole = false;
+                        all_fetched = false;
                     }
                 }
             }
         }
-        let again = if whole { Duration::MAX } else { AGAIN };
+        let retry_delay = if all_fetched { Duration::MAX } else { RETRY_INTERVAL };
         tokio::select! {
             () = shutdown.cancelled() => return,
-            () = tokio::time::sleep(again) => {}
+            () = tokio::time::sleep(retry_delay) => {}
             () = changed(&*cluster, &view) => {}
         }
         tokio::select! {
             () = shutdown.cancelled() => return,
-            () = tokio::time::sleep(SETTLE) => view = cluster.view(),
+            () = tokio::time::sleep(REPLICATION_DELAY) => view = cluster.view(),
         }
     }
 }
@@ -65,8 +63,8 @@ async fn changed(cluster: &dyn Cluster, old: &StateView) {
             return;
         }
         version = now.version;
-        // Nobody waits for a copy, and there may be many commits a second.
-        tokio::time::sleep(CALM).await;
+        // Replication is not urgent, and there may be many commits per second.
+        tokio::time::sleep(MIN_CHECK_INTERVAL).await;
     }
 }
 

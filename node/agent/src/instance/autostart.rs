@@ -1,10 +1,10 @@
 //! Autostart after the host has booted: guests start in order of `boot.autostart.priority`, each followed by its
 //! `boot.autostart.delay`. An instance is on hold until it is due: its task does nothing.
 //!
-//! The planner decides as always which instances must start; this module only decides when. For those that have never
-//! run, or whose last start had failed, it makes the request that their users would make: see [`boot`](super::boot). It
-//! does so for those that were paused, too, as no guest can start paused. If the agent is killed halfway, its next
-//! start queues the instances that still do not run, and continues.
+//! The planner decides which instances must start; this module only decides when. For instances that have never run, or
+//! whose last start failed, it proposes a start request as a user would: see [`boot`](super::boot). It also does so for
+//! instances that were paused, as no guest can start paused. If the agent is killed halfway, the next agent queues the
+//! instances that are still stopped.
 //!
 //! A guest with a missing dependency, such as a disk that is mounted late, does not delay the next one: its task
 //! retries until it runs. But all guests wait while the cluster is unresponsive: no later start could be reported
@@ -23,7 +23,7 @@ use basalt_model::{Command, InstanceId, StateView};
 use basalt_runtime::Backoff;
 use basalt_step::StepError;
 
-use super::boot::Down;
+use super::boot::StoppedAtBoot;
 use super::plan::{Actual, Desired, HostStep, plan, ran, settled};
 use super::{desired, observe};
 use crate::background::unknown_shared_pool;
@@ -35,7 +35,7 @@ const START_TIMEOUT: Duration = Duration::from_secs(60);
 /// How long the queue waits for shared pools to open. After that, their instances start last.
 const SHARED_POOL_GRACE: Duration = Duration::from_secs(3);
 
-/// Starts that the host's boot has brought about.
+/// Starts that are pending because the host has booted.
 #[derive(Debug, Default)]
 pub(crate) struct PendingStarts {
     /// Instances queued to start.
@@ -50,8 +50,8 @@ impl PendingStarts {
         lock(&self.on_hold).contains(&id)
     }
 
-    /// Returns the desired state without a start after the boot if the user has started or stopped the instance since.
-    pub(crate) fn unless_over(&self, wanted: Desired) -> Desired {
+    /// Returns the desired state, with `boot_is_due` cleared if the user has started or stopped the instance since.
+    pub(crate) fn with_boot_status(&self, wanted: Desired) -> Desired {
         let boot_is_due = lock(&self.due).get(&wanted.id) == Some(&wanted.run.request);
         Desired { boot_is_due, ..wanted }
     }
@@ -67,9 +67,9 @@ struct QueuedStart {
     priority: Reverse<u64>,
     id: InstanceId,
     delay: u64,
-    /// The instance's latest request, if it takes another one to start it.
+    /// The instance's latest request number, if a new start request must be proposed.
     request: Option<u64>,
-    /// Its `boot.autostart`.
+    /// Value of `boot.autostart` when the instance was queued.
     autostart: Option<bool>,
 }
 
@@ -103,16 +103,18 @@ pub(crate) async fn queue(agent: &Agent, view: &StateView) -> StartQueue {
     }
     *lock(&agent.pending_starts.due) = due;
     *lock(&agent.pending_starts.on_hold) = queue.iter().map(|next| next.id).collect();
-    let now: Down = down.iter().filter_map(|next| Some((next.id, next.request?))).collect();
+    let now: StoppedAtBoot = down.iter().filter_map(|next| Some((next.id, next.request?))).collect();
     let at_boot = agent.ctx.boot.down(now);
     queue.extend(down.into_iter().filter(|next| at_boot.get(&next.id) == next.request.as_ref()));
     queue.sort();
     StartQueue(queue)
 }
 
-/// Returns the actual state of an instance. Its volume is assumed to exist if that is in a shared pool which is not open yet.
+/// Returns the actual state of an instance. A volume in a shared pool that is not open yet is assumed to exist.
 async fn actual(ctx: &Context, view: &StateView, instance: &Instance, wanted: &Desired) -> Result<Actual, StepError> {
-    if !instance.made() || !view.is_shared_volume(instance.id) || unknown_shared_pool(ctx, view, instance.id).is_none()
+    if !instance.has_root_volume()
+        || !view.is_shared_volume(instance.id)
+        || unknown_shared_pool(ctx, view, instance.id).is_none()
     {
         return observe::actual(ctx, instance.id, Some(instance)).await;
     }
@@ -126,7 +128,7 @@ fn was_paused(wanted: &Desired, actual: &Actual) -> bool {
     ran(wanted) && wanted.run.intent == Intent::Frozen && actual.guest.as_ref().is_none_or(ended_with_host)
 }
 
-/// Whether the instance could run, but does not, and has not since the host has booted. One that ran was stopped later.
+/// Whether a created instance is stopped and has not run since the host booted. If it ran, it was stopped afterwards.
 fn is_down(wanted: &Desired, actual: &Actual) -> bool {
     let held = wanted.report.as_ref().filter(|held| held.made);
     let has_run = |guest: &GuestStatus| guest.same_boot && guest.start > 0;
@@ -134,14 +136,14 @@ fn is_down(wanted: &Desired, actual: &Actual) -> bool {
         && actual.guest.as_ref().is_none_or(|guest| guest.state == State::Stopped && !has_run(guest))
 }
 
-/// Requests a start, again and again until the cluster answers: an instance that was paused would be reported as stopped
-/// otherwise. Returns whether the instance will start.
+/// Requests a start, retrying until the cluster answers: otherwise an instance that was paused would be reported as
+/// stopped. Returns whether the instance will start.
 async fn request(ctx: &Context, id: InstanceId, latest: u64, autostart: Option<bool>) -> bool {
     let mut backoff = Backoff::new(Duration::from_millis(200), Duration::from_secs(10));
     loop {
         match try_request(ctx, id, latest, autostart).await {
             Ok(starts) => return starts,
-            Err(error) if error.passes() => {
+            Err(error) if error.is_transient() => {
                 tracing::warn!(instance = %id, %error, "cannot be started after boot yet; trying again");
             }
             Err(error) => {
@@ -161,7 +163,7 @@ pub(crate) async fn try_request(
     latest: u64,
     autostart: Option<bool>,
 ) -> Result<bool, StepError> {
-    // The local state may not show the latest request yet, which may be that of an earlier try.
+    // The local state may not show the latest request yet, which may come from an earlier attempt.
     let view = ctx.cluster.linearizable().await.map_err(|error| StepError::NoQuorum(error.to_string()))?;
     let wanted = view.instances.get(&id).and_then(|instance| desired::desired(&view, instance, ctx.me, true));
     let Some(wanted) = wanted else { return Ok(false) };
@@ -193,7 +195,7 @@ pub(crate) async fn run(agent: Arc<Agent>, queue: StartQueue) {
         tokio::select! {
             biased;
             () = shutdown.cancelled() => return,
-            () = agent.background.pools_are_known(&agent.ctx, next.id) => {}
+            () = agent.background.wait_for_shared_pools(&agent.ctx, next.id) => {}
             () = tokio::time::sleep_until(grace_ends), if !deferred.contains(&next.id) => {
                 deferred.insert(next.id);
                 queue.push_back(next);
@@ -202,7 +204,7 @@ pub(crate) async fn run(agent: Arc<Agent>, queue: StartQueue) {
         }
         let before = agent.ctx.cluster.view();
         let held_report = before.instances.get(&next.id).and_then(|i| i.report.clone());
-        // Before the hold ends: otherwise its task might report a guest that was paused as stopped.
+        // Request the start before the hold ends: otherwise the task might report a paused guest as stopped.
         let starts = match next.request {
             Some(latest) => tokio::select! {
                 // The next agent finds out whether the request was made.

@@ -1,8 +1,8 @@
-//! The host's latest boot, and the instances that only `boot.autostart` starts after it: they have never run, or their
-//! last start had failed. They have no ended guest by which the agent could notice them.
+//! Records the host's latest boot, and the instances that only `boot.autostart` starts after it: those that have never
+//! run or whose last start failed. They leave no stopped guest from which the agent could detect the boot.
 //!
-//! An agent that starts again must neither take that for a boot nor forget what is left to start. So it keeps the list
-//! in a file, with the ID of the boot.
+//! A restarted agent must neither mistake its restart for a boot nor forget the pending starts. So it keeps the list in
+//! a file, with the boot ID.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -12,47 +12,47 @@ use basalt_model::InstanceId;
 use basalt_runtime::fs;
 use serde::{Deserialize, Serialize};
 
-/// Instances, each with its latest request when the agent first ran after the boot. A newer one says what its user has
-/// wanted since.
-pub(super) type Down = BTreeMap<InstanceId, u64>;
+/// Instances, each with its latest request number when the agent first ran after the boot. A newer request overrides
+/// the autostart.
+pub(super) type StoppedAtBoot = BTreeMap<InstanceId, u64>;
 
 /// A boot of the host.
 #[derive(Debug, Clone)]
 pub struct HostBoot {
-    /// Each boot has another one.
+    /// Unique ID of the boot.
     pub id: String,
-    /// Where the agent keeps its list.
+    /// File that stores the list of instances.
     pub file: PathBuf,
 }
 
 #[derive(Debug, Serialize, Deserialize)]
-struct Found {
+struct BootRecord {
     boot: String,
-    down: Down,
+    down: StoppedAtBoot,
 }
 
 impl HostBoot {
-    /// Returns the list of this boot. If the agent has not run since the boot, these are the ones that are down `now`.
-    pub(super) fn down(&self, now: Down) -> Down {
-        let known = fs::read(&self.file).ok().and_then(|text| serde_json::from_slice::<Found>(&text).ok());
+    /// Returns the list recorded for this boot. On the agent's first run since the boot, records and returns `now`.
+    pub(super) fn down(&self, now: StoppedAtBoot) -> StoppedAtBoot {
+        let known = fs::read(&self.file).ok().and_then(|text| serde_json::from_slice::<BootRecord>(&text).ok());
         let down = match known {
             Some(found) if found.boot == self.id => return found.down,
             Some(_) => now,
-            // Only an earlier release has run here: perhaps since the boot.
-            None => Down::new(),
+            // No record: only an earlier release has run here, possibly since the boot.
+            None => StoppedAtBoot::new(),
         };
-        let found = Found { boot: self.id.clone(), down };
+        let found = BootRecord { boot: self.id.clone(), down };
         match self.write(&found) {
             Ok(()) => found.down,
             Err(error) => {
-                // The next agent would start them again, also those that were stopped meanwhile.
+                // Without the record, the next agent would start these instances again, even if users stopped them.
                 tracing::warn!(%error, file = %self.file.display(), "cannot record the host's boot");
-                Down::new()
+                StoppedAtBoot::new()
             }
         }
     }
 
-    fn write(&self, found: &Found) -> io::Result<()> {
+    fn write(&self, found: &BootRecord) -> io::Result<()> {
         basalt_runtime::replace_file(&self.file, &serde_json::to_vec(found)?)
     }
 }
@@ -65,13 +65,13 @@ mod tests {
     fn only_a_boot_makes_a_new_list() {
         let directory = tempfile::tempdir().unwrap();
         let boot = |id: &str| HostBoot { id: id.into(), file: directory.path().join("boot.json") };
-        let one = Down::from([("11111111-1111-4111-8111-111111111111".parse().unwrap(), 3)]);
-        assert_eq!(boot("a").down(one.clone()), Down::new(), "an earlier release may have run since the boot");
-        assert_eq!(boot("a").down(one.clone()), Down::new());
+        let one = StoppedAtBoot::from([("11111111-1111-4111-8111-111111111111".parse().unwrap(), 3)]);
+        assert_eq!(boot("a").down(one.clone()), StoppedAtBoot::new(), "an earlier release may have run since the boot");
+        assert_eq!(boot("a").down(one.clone()), StoppedAtBoot::new());
         assert_eq!(boot("b").down(one.clone()), one);
-        assert_eq!(boot("b").down(Down::new()), one, "the agent has started again");
-        assert_eq!(boot("c").down(Down::new()), Down::new());
+        assert_eq!(boot("b").down(StoppedAtBoot::new()), one, "the agent has started again");
+        assert_eq!(boot("c").down(StoppedAtBoot::new()), StoppedAtBoot::new());
         let nowhere = HostBoot { file: directory.path().join("no/such"), ..boot("d") };
-        assert_eq!(nowhere.down(one), Down::new());
+        assert_eq!(nowhere.down(one), StoppedAtBoot::new());
     }
 }

@@ -13,16 +13,16 @@ use crate::volume::plan::requests;
 /// indicates whether `boot.autorestart` may act now.
 pub fn desired(state: &ClusterState, instance: &Instance, me: NodeId, restart_budget: bool) -> Option<Desired> {
     let (owner, epoch) = instance.placement.owner()?;
-    if owner != me || !instance.placement.is_tended() {
+    if owner != me || !instance.placement.is_supervised() {
         return None;
     }
     let config = state.expanded_config(&instance.project, &instance.spec);
     let is_copied = instance.placement.moving().is_some();
     // Until it is stopped for its move, a guest continues as if its member were not evacuated.
     let moves_away = instance.pending.evacuation.as_ref().is_some_and(Evacuation::moves_away);
-    let goes_on = is_copied || moves_away && instance.run.intent == Intent::Running;
+    let keeps_running = is_copied || moves_away && instance.run.intent == Intent::Running;
     // On a member that was evacuated for maintenance, nothing else starts automatically.
-    let evacuated = !goes_on && state.members.get(&me).is_some_and(|m| m.duty == Duty::Evacuated);
+    let evacuated = !keeps_running && state.members.get(&me).is_some_and(|m| m.duty == Duty::Evacuated);
     let autostart = if evacuated { Some(false) } else { keys::instance::BOOT_AUTOSTART.of(&config) };
     Some(Desired {
         id: instance.id,
@@ -32,7 +32,7 @@ pub fn desired(state: &ClusterState, instance: &Instance, me: NodeId, restart_bu
         run: instance.run,
         report: instance.current_report().cloned(),
         autostart,
-        // The agent notices when that is over: see `autostart`.
+        // Cleared by `autostart` once the user has made a newer request.
         boot_is_due: true,
         // A guest that was stopped when its member's lease ended runs again once the member has a new lease, even if
         // the key was unset since.
@@ -41,12 +41,14 @@ pub fn desired(state: &ClusterState, instance: &Instance, me: NodeId, restart_bu
             && (keys::instance::BOOT_AUTORESTART.of(&config)
                 || keys::instance::REPLICATION_FAILOVER.of(&config)
                 || instance.is_guarded()),
-        // An instance that an evacuation has stopped was not stopped for good, and a protected one must not be deleted.
-        ephemeral: instance.spec.ephemeral && (is_copied || !instance.held()) && !state.protected(instance),
+        // A stop for an evacuation is temporary, and a protected instance must not be deleted.
+        ephemeral: instance.spec.ephemeral
+            && (is_copied || !instance.is_down_for_evacuation())
+            && !state.protected(instance),
         rebuild: instance.replaces_root(),
         kept_volume: instance.pending.kept_root,
         job: instance.job(),
-        // During a move, they are left to the target, which may already have them.
+        // During a move, snapshot requests are left to the target, which may already have the snapshots.
         snapshots: match instance.placement.moving() {
             Some(_) => Vec::new(),
             None => requests(state, instance.id.into()),
@@ -57,9 +59,9 @@ pub fn desired(state: &ClusterState, instance: &Instance, me: NodeId, restart_bu
 /// Returns one number for everything a guest is built from: it changes whenever the instance's spec, one of its profiles
 /// or one of its storage volumes changes.
 ///
-/// The lowest 24 bits count edits of the profiles. Those above them hold the instance's own generation, because adding or
-/// removing a profile increments it. The highest 16 bits belong to the volumes: a profile that loses one again must not
-/// look as it did before it had that.
+/// The lowest 24 bits count edits of the profiles. The bits above hold the instance's own generation, because adding or
+/// removing a profile increments it. The highest 16 bits count edits of the volumes; they are separate so that removing
+/// a volume from a profile cannot reproduce an earlier value.
 pub fn configuration(state: &ClusterState, instance: &Instance) -> Generation {
     Generation(inherited(state, instance) ^ (instance.generation.0 << 24))
 }

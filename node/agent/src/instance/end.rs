@@ -19,7 +19,7 @@ pub struct End {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum EndKind {
     Shutdown,
-    /// With the reason.
+    /// The guest crashed, for the given reason.
     Crash(String),
     /// The instance is ephemeral, and has stopped.
     Deletion,
@@ -31,7 +31,7 @@ pub(super) fn deletion(instance: &Instance, steps: &[Step]) -> Option<End> {
     deletes.then(|| End { project: instance.project.clone(), name: instance.name.clone(), kind: EndKind::Deletion })
 }
 
-/// Returns the end of a guest, if that is what `steps` react to. One that has ended with its host does not count.
+/// Returns the shutdown or crash that `steps` react to, if any. A guest that ended with its host does not count.
 pub(super) fn of(
     view: &ClusterState,
     me: NodeId,

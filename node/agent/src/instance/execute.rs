@@ -2,7 +2,7 @@
 //!
 //! ```text
 //!   Step::Host --host::perform--> done, or StepError --consequence--> report to the cluster, or retry later
-//!   Step::Tell -----------------------------------------------------> report to the cluster
+//!   Step::Notify ---------------------------------------------------> report to the cluster
 //! ```
 
 mod host;
@@ -26,11 +26,11 @@ pub(super) use host::destroy;
 
 /// Reason why a pass ended before all steps were done.
 pub(crate) enum Stopped {
-    /// A step failed, and the cluster knows.
+    /// A step failed, and the failure was reported.
     Reported,
     /// Nothing was settled: the pass must be repeated later.
     Later(StepError),
-    /// The step failed, the cluster knows, and it would fail again now.
+    /// The step failed, the failure was reported, and an immediate retry would fail again.
     Unchanged,
     /// A newer request has replaced this one.
     Overtaken,
@@ -51,20 +51,20 @@ enum Consequence {
     Report(Phase, bool),
 }
 
-/// Executes `steps` in order, which were planned for the desired and the actual state; the first failure ends the pass.
-/// With `patient`, a temporary failure settles nothing yet.
+/// Executes `steps` in order; the first failure ends the pass. With `may_retry`, a temporary failure is retried later
+/// instead of being reported.
 pub(crate) async fn all(
     agent: &Arc<Agent>,
     wanted: &Desired,
     actual: &Actual,
     steps: &[Step],
-    patient: bool,
+    may_retry: bool,
 ) -> Result<(), Stopped> {
     let ctx = &agent.ctx;
     for step in steps {
         let view = ctx.cluster.view();
         let Some(instance) = view.instances.get(&wanted.id) else { return Ok(()) };
-        if !instance.placement.is_tended() {
+        if !instance.placement.is_supervised() {
             // The instance is being moved to another member: start nothing more here.
             return Ok(());
         }
@@ -75,9 +75,9 @@ pub(crate) async fn all(
                 if matches!(step, HostStep::Stop(_) | HostStep::Prepare | HostStep::Destroy(Leftover::Guest)) {
                     agent.count_last_traffic(&view, &instance.project).await;
                 }
-                let done = host::perform(agent, (&view, instance), (wanted, actual), *step).await;
+                let done = host::perform(agent, &view, instance, wanted, actual, *step).await;
                 let Err(error) = done else { continue };
-                return Err(match patient && error.passes() {
+                return Err(match may_retry && error.is_transient() {
                     _ if error == StepError::Overtaken => Stopped::Overtaken,
                     true => Stopped::Later(error),
                     false => settle_failure(ctx, wanted, instance, *step, error).await,
@@ -101,21 +101,23 @@ async fn settle_failure(
         None => error,
     };
     // No user waits for a start after the host boots, and what the guest is missing may appear later: see `plan::keep`.
-    let goes_on =
-        step == HostStep::Start && settled(wanted) && error.is_of_host() && host::waits_since_boot(ctx, instance).await;
-    let undone = undone(wanted, instance, step);
+    let retries_autostart = step == HostStep::Start
+        && settled(wanted)
+        && error.is_host_condition()
+        && host::waits_since_boot(ctx, instance).await;
+    let undone_request = undone_request(wanted, instance, step);
     let consequence = match consequence(wanted, step, &error) {
-        _ if goes_on => Consequence::Report(Phase::Stopped, true),
-        Consequence::Report(..) if undone.is_some() => Consequence::Report(Phase::Stopped, true),
+        _ if retries_autostart => Consequence::Report(Phase::Stopped, true),
+        Consequence::Report(..) if undone_request.is_some() => Consequence::Report(Phase::Stopped, true),
         // A failed step does not say whether the guest runs: look it up.
         Consequence::Report(Phase::Failed, made) => Consequence::Report(host::phase(ctx, instance).await, made),
         other => other,
     };
-    if matches!(consequence, Consequence::Report(phase, _) if is_known(ctx, wanted, phase, &error)) {
-        return if goes_on { Stopped::Later(error) } else { Stopped::Unchanged };
+    if matches!(consequence, Consequence::Report(phase, _) if is_already_reported(ctx, wanted, phase, &error)) {
+        return if retries_autostart { Stopped::Later(error) } else { Stopped::Unchanged };
     }
-    // As for a known failure. Clients wait for it, and a second attempt may take as long as the first one.
-    let runs_on = step == HostStep::Prepare
+    // Do not retry a failed live update: clients wait for this pass, and a retry may take as long as the first attempt.
+    let keeps_running = step == HostStep::Prepare
         && settled(wanted)
         && matches!(consequence, Consequence::Report(Phase::Running | Phase::Frozen, _));
     tracing::warn!(instance = %instance.name, id = %wanted.id, ?step, %error, "failed");
@@ -125,11 +127,11 @@ async fn settle_failure(
         Consequence::SnapshotFailed(id) => Command::Snapshot(snapshot_failed(ctx, wanted, id, &error.to_string())),
         Consequence::Report(phase, made) => {
             let status = Status { phase, made, reason: Some(error.to_string()) };
-            let mut report = report(ctx, wanted, undone.unwrap_or(wanted.run.request), status);
-            if goes_on {
-                // It has not run since the last report. Otherwise `snapshots.schedule` would want another snapshot for
-                // each attempt.
-                report.at = after_last(wanted);
+            let mut report = report(ctx, wanted, undone_request.unwrap_or(wanted.run.request), status);
+            if retries_autostart {
+                // The guest has not run since the last report, so do not advance the time. Otherwise
+                // `snapshots.schedule` would request a snapshot for each attempt.
+                report.at = earliest_report_time(wanted);
             }
             Command::Instance(
                 if step == HostStep::Volume(VolumeStep::Create) && has_former_root(ctx, wanted.id).await {
@@ -141,16 +143,16 @@ async fn settle_failure(
         }
     };
     match propose(ctx, command).await {
-        Ok(()) if goes_on => Stopped::Later(error),
-        Ok(()) if runs_on => Stopped::Unchanged,
+        Ok(()) if retries_autostart => Stopped::Later(error),
+        Ok(()) if keeps_running => Stopped::Unchanged,
         Ok(()) => Stopped::Reported,
         Err(error) => Stopped::Later(error),
     }
 }
 
-/// Returns the request number of a failed refresh or restore. It leaves the instance unchanged, and later requests
-/// proceed: a guest that was running starts again.
-fn undone(wanted: &Desired, instance: &Instance, step: HostStep) -> Option<u64> {
+/// Returns the request number of a failed refresh or restore. Such a failure leaves the instance unchanged, and later
+/// requests proceed: a guest that was running starts again.
+fn undone_request(wanted: &Desired, instance: &Instance, step: HostStep) -> Option<u64> {
     let HostStep::Volume(VolumeStep::RunJob(number)) = step else { return None };
     // A restore that was requested below feature level 9 has replaced the configuration for good.
     (!restores(wanted) || instance.pending.former_spec.is_some()).then_some(number)
@@ -160,7 +162,7 @@ fn restores(wanted: &Desired) -> bool {
     wanted.job.as_ref().and_then(Job::restores).is_some()
 }
 
-/// Whether the volume is still there that a rebuild was to replace.
+/// Whether the volume that a rebuild was to replace still exists.
 async fn has_former_root(ctx: &Context, id: InstanceId) -> bool {
     let view = ctx.cluster.view();
     let Some(instance) = view.instances.get(&id) else { return false };
@@ -171,7 +173,7 @@ async fn has_former_root(ctx: &Context, id: InstanceId) -> bool {
 
 /// Answers a pending request although the host's state cannot be read.
 pub(super) async fn give_up(ctx: &Context, wanted: &Desired, instance: &Instance, why: StepError) -> Stopped {
-    let made = wanted.report.as_ref().is_some_and(|held| held.made);
+    let made = wanted.report.as_ref().is_some_and(|last_report| last_report.made);
     let status = Status { phase: host::phase(ctx, instance).await, made, reason: Some(why.to_string()) };
     let report = report(ctx, wanted, wanted.run.request, status);
     match propose(ctx, Command::Instance(InstanceCommand::Report { id: wanted.id, report })).await {
@@ -180,15 +182,16 @@ pub(super) async fn give_up(ctx: &Context, wanted: &Desired, instance: &Instance
     }
 }
 
-/// Reports a guest as stopped that ran before the host's boot, while its volume cannot be reached. The reason makes it start
-/// once that is back: see `plan::keep`.
+/// Reports a guest as stopped if it ran before the host's boot and its volume is unavailable. The recorded reason makes
+/// the guest start once the volume is back: see `plan::keep`.
 pub(super) async fn report_down_since_boot(
     ctx: &Context,
     wanted: &Desired,
     instance: &Instance,
     why: &StepError,
 ) -> Result<(), StepError> {
-    let is_shown_up = wanted.report.as_ref().is_some_and(|held| matches!(held.phase, Phase::Running | Phase::Frozen));
+    let is_shown_up =
+        wanted.report.as_ref().is_some_and(|last_report| matches!(last_report.phase, Phase::Running | Phase::Frozen));
     if !is_shown_up || !host::waits_since_boot(ctx, instance).await {
         return Ok(());
     }
@@ -197,18 +200,18 @@ pub(super) async fn report_down_since_boot(
     propose(ctx, Command::Instance(InstanceCommand::Report { id: wanted.id, report })).await
 }
 
-/// Whether a guest that only needs to be kept running, or started after a boot, fails in the same way as last time. The
-/// next edit of its configuration, or the next full pass, tries again.
-fn is_known(ctx: &Context, wanted: &Desired, phase: Phase, error: &StepError) -> bool {
-    let goes_on = matches!(phase, Phase::Running | Phase::Frozen | Phase::Stopped);
+/// Whether the last report already has this failure, for a guest that only needs to be kept running or started after a
+/// boot. The next edit of its configuration, or the next full pass, tries again.
+fn is_already_reported(ctx: &Context, wanted: &Desired, phase: Phase, error: &StepError) -> bool {
+    let retries_autostart = matches!(phase, Phase::Running | Phase::Frozen | Phase::Stopped);
     let reason = recorded(&ctx.cluster.view(), wanted.id, ctx.me, &error.to_string());
-    let same = |held: &Report| {
-        held.request >= wanted.run.request
-            && held.generation >= wanted.generation
-            && held.phase == phase
-            && held.reason.as_ref() == Some(&reason)
+    let same = |last_report: &Report| {
+        last_report.request >= wanted.run.request
+            && last_report.generation >= wanted.generation
+            && last_report.phase == phase
+            && last_report.reason.as_ref() == Some(&reason)
     };
-    goes_on && !restores(wanted) && wanted.report.as_ref().is_some_and(same)
+    retries_autostart && !restores(wanted) && wanted.report.as_ref().is_some_and(same)
 }
 
 fn consequence(wanted: &Desired, step: HostStep, error: &StepError) -> Consequence {
@@ -221,8 +224,8 @@ fn consequence(wanted: &Desired, step: HostStep, error: &StepError) -> Consequen
         // The guest did not shut down: report that it still runs.
         HostStep::Stop(_) if matches!(error, StepError::StillRuns(_)) => Consequence::Report(Phase::Running, true),
         // No user waits for this start, as with `boot.autorestart`: start the guest as soon as possible.
-        HostStep::Start if error.passes() && settled(wanted) => Consequence::TryAgain,
-        // It may have been done before, when only its report failed.
+        HostStep::Start if error.is_transient() && settled(wanted) => Consequence::TryAgain,
+        // The job may have completed in an earlier pass whose report failed.
         HostStep::Volume(VolumeStep::RunJob(_)) if matches!(error, StepError::NoQuorum(_)) => Consequence::TryAgain,
         HostStep::Pause => Consequence::Report(Phase::Running, true),
         HostStep::Resume => Consequence::Report(Phase::Frozen, true),
@@ -248,7 +251,7 @@ async fn notify(ctx: &Context, view: &StateView, wanted: &Desired, message: &Mes
         }
         Message::JobEnded(request) => {
             memory::record(ctx, view, wanted, false).await;
-            // Whatever comes next, the guest is down now.
+            // A job always leaves the guest stopped.
             let status = Status { phase: Phase::Stopped, made: true, reason: None };
             Command::Instance(InstanceCommand::Report { id, report: report(ctx, wanted, *request, status) })
         }
@@ -284,7 +287,7 @@ fn snapshot_failed(ctx: &Context, wanted: &Desired, id: SnapshotId, reason: &str
 /// Builds the report of the instance's state after `request`.
 fn report(ctx: &Context, wanted: &Desired, request: u64, status: Status) -> Report {
     let Status { phase, made, reason } = status;
-    let at = ctx.clock.now().max(after_last(wanted));
+    let at = ctx.clock.now().max(earliest_report_time(wanted));
     let reason = reason.filter(|reason| !reason.is_empty());
     let reason = reason.map(|reason| recorded(&ctx.cluster.view(), wanted.id, ctx.me, &reason));
     let epoch = wanted.epoch;
@@ -293,7 +296,7 @@ fn report(ctx: &Context, wanted: &Desired, request: u64, status: Status) -> Repo
 }
 
 /// Returns the earliest time that a report can have: an older one would be ignored.
-fn after_last(wanted: &Desired) -> Timestamp {
+fn earliest_report_time(wanted: &Desired) -> Timestamp {
     wanted.report.as_ref().map_or(Timestamp::default(), |last| Timestamp(last.at.0 + 1))
 }
 

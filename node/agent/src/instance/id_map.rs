@@ -16,63 +16,63 @@ use basalt_model::{InstanceId, NodeId, StateView};
 use basalt_step::StepError;
 
 /// Size of all ranges of earlier releases, which recorded none.
-const SMALL: u32 = 65_536;
+const LEGACY_RANGE_SIZE: u32 = 65_536;
 /// First ID of the first range. Lower IDs belong to the host's own users and to the ranges that distributions
 /// assign to them.
-const FIRST: u32 = 1_000_000;
-/// Range of all containers that share one, the same on every member, and of no other. Far above the others, but below
-/// 2^31: some programs take higher IDs for negative numbers.
+const FIRST_HOST_ID: u32 = 1_000_000;
+/// Range reserved for the containers that share one, the same on every member. It is far above the other ranges, but
+/// below 2^31: some programs treat higher IDs as negative numbers.
 const SHARED: IdMap = IdMap { base: 2_146_000_000, size: 1_000_000 };
 
 /// Ranges chosen since the agent's start. The cluster may not have recorded them yet.
 #[derive(Debug, Default)]
 pub(crate) struct IdMaps(Mutex<BTreeMap<InstanceId, IdMap>>);
 
-/// What a container's configuration asks of its range.
+/// Requirements of a container's configuration on its ID range.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct IdMapOptions {
-    /// Whether it is [`SHARED`], whatever else is asked.
+    /// Whether the container uses [`SHARED`], regardless of the other fields.
     shared: bool,
     base: Option<u32>,
     /// Possible sizes, the best first.
     sizes: Vec<u32>,
-    /// Whether all files get other owners on disk with another range. That takes long, so the present one is kept even if a
-    /// better size is free.
-    moves_files: bool,
+    /// Whether a new range requires changing the owners of all files on disk. That takes long, so the current range is
+    /// kept even if a better size is free.
+    shifts_on_disk: bool,
     host_ids: Vec<HostIds>,
 }
 
 impl IdMapOptions {
-    pub(super) fn of(config: &Config, moves_files: bool) -> Self {
+    pub(super) fn of(config: &Config, shifts_on_disk: bool) -> Self {
         let asked = keys::SECURITY_IDMAP_SIZE.text(config).is_some();
         let size = keys::SECURITY_IDMAP_SIZE.of(config);
-        let sizes = if asked { vec![size] } else { vec![size, SMALL] };
+        let sizes = if asked { vec![size] } else { vec![size, LEGACY_RANGE_SIZE] };
         IdMapOptions {
             shared: !keys::SECURITY_IDMAP_ISOLATED.of(config),
             base: keys::SECURITY_IDMAP_BASE.of(config),
             sizes,
-            moves_files,
+            shifts_on_disk,
             host_ids: keys::RAW_IDMAP.of(config).unwrap_or_default(),
         }
     }
 
     /// Whether the instance keeps its present range.
-    fn keeps(&self, held: IdMap) -> bool {
-        self.moves_files
-            && self.fits(held)
-            && self.sizes.contains(&held.size)
-            && self.base.is_none_or(|base| base == held.base)
+    fn keeps(&self, current_range: IdMap) -> bool {
+        self.shifts_on_disk
+            && self.fits(current_range)
+            && self.sizes.contains(&current_range.size)
+            && self.base.is_none_or(|base| base == current_range.base)
     }
 
-    /// Whether the files can have the range: owners that are changed on disk must lie above all ids of the guest.
+    /// Whether the range is usable: if owners are shifted on disk, it must lie above all IDs of the guest.
     fn fits(&self, range: IdMap) -> bool {
-        !self.moves_files || range.base >= range.size
+        !self.shifts_on_disk || range.base >= range.size
     }
 
-    /// Returns the range from `base` on.
-    fn fixed(&self, base: u32, held: Option<IdMap>) -> Result<IdMap, StepError> {
-        let held = held.filter(|held| self.keeps(*held));
-        let mut ranges = held.into_iter().chain(self.sizes.iter().map(|size| IdMap { base, size: *size }));
+    /// Returns the range that starts at the configured `base`.
+    fn fixed(&self, base: u32, current_range: Option<IdMap>) -> Result<IdMap, StepError> {
+        let current_range = current_range.filter(|current_range| self.keeps(*current_range));
+        let mut ranges = current_range.into_iter().chain(self.sizes.iter().map(|size| IdMap { base, size: *size }));
         let Some(range) = ranges.find(|range| self.fits(*range)) else {
             let key = keys::SECURITY_IDMAP_BASE;
             let least = keys::SECURITY_IDMAP_SIZE;
@@ -87,11 +87,11 @@ impl IdMapOptions {
             let owner = format!("instances with {}=false", keys::SECURITY_IDMAP_ISOLATED);
             return Err(refused(keys::SECURITY_IDMAP_BASE.name(), SHARED, &owner));
         }
-        self.beside_host_ids(range)
+        self.check_host_id_overlap(range)
     }
 
-    /// Returns `range`, unless some of its IDs would be those of the host's own users.
-    fn beside_host_ids(&self, range: IdMap) -> Result<IdMap, StepError> {
+    /// Returns `range`, unless it overlaps the host IDs of `raw.idmap`.
+    fn check_host_id_overlap(&self, range: IdMap) -> Result<IdMap, StepError> {
         match self.host_ids.iter().find(|ids| has(range, ids)) {
             Some(ids) => Err(refused(keys::RAW_IDMAP.name(), on_host(ids), "the instance itself")),
             None => Ok(range),
@@ -102,7 +102,7 @@ impl IdMapOptions {
 /// Returns the range that was recorded when the instance last started.
 pub(crate) fn recorded(instance: &Instance) -> Option<IdMap> {
     let base = keys::VOLATILE_IDMAP_BASE.of(&instance.spec.config)?;
-    let size = keys::VOLATILE_IDMAP_SIZE.of(&instance.spec.config).unwrap_or(SMALL);
+    let size = keys::VOLATILE_IDMAP_SIZE.of(&instance.spec.config).unwrap_or(LEGACY_RANGE_SIZE);
     let range = IdMap { base: u32::try_from(base).ok()?, size };
     exists(range).then_some(range)
 }
@@ -122,7 +122,7 @@ impl IdMaps {
         let mut chosen = self.lock();
         let is_here = |other: &Instance| other.placement.owner().is_some_and(|(owner, _)| owner == me);
         chosen.retain(|id, _| *id == instance.id || view.instances.get(id).is_some_and(is_here));
-        let held = chosen.get(&instance.id).copied().or_else(|| recorded(instance));
+        let current_range = chosen.get(&instance.id).copied().or_else(|| recorded(instance));
         let others: Vec<&Instance> = view.assigned_to(me).filter(|other| other.id != instance.id).collect();
         let recorded = others.iter().filter_map(|other| Some((other.id, recorded(other)?)));
         let chosen_here = chosen.iter().map(|(id, range)| (*id, *range)).filter(|(id, _)| *id != instance.id);
@@ -138,17 +138,18 @@ impl IdMaps {
             }
         }
         let range = match options.base {
-            _ if options.shared => options.beside_host_ids(SHARED)?,
+            _ if options.shared => options.check_host_id_overlap(SHARED)?,
             None => {
                 let raw = keys::RAW_IDMAP.name();
-                let theirs = others.iter().filter_map(|other| view.config_value(&other.project, &other.spec, raw));
-                let theirs = theirs.flat_map(|text| parse_host_ids(text).unwrap_or_default());
-                let host_ids = theirs.chain(options.host_ids.iter().copied()).map(|ids| on_host(&ids));
+                let other_host_ids =
+                    others.iter().filter_map(|other| view.config_value(&other.project, &other.spec, raw));
+                let other_host_ids = other_host_ids.flat_map(|text| parse_host_ids(text).unwrap_or_default());
+                let host_ids = other_host_ids.chain(options.host_ids.iter().copied()).map(|ids| on_host(&ids));
                 let busy = ranges.iter().map(|(_, range)| *range).chain(host_ids).chain([SHARED]).collect();
-                pick(held, options, busy).ok_or("no range of user ids is left on this host")?
+                pick(current_range, options, busy).ok_or("no range of user ids is left on this host")?
             }
             Some(base) => {
-                let range = options.fixed(base, held)?;
+                let range = options.fixed(base, current_range)?;
                 match user(range) {
                     Some(user) => return Err(refused(keys::SECURITY_IDMAP_BASE.name(), range, &user)),
                     None => range,
@@ -159,7 +160,7 @@ impl IdMaps {
         Ok(range)
     }
 
-    /// Takes back a choice: the instance still runs with `range`.
+    /// Reverts a choice, because the instance still runs with `range`.
     pub(super) fn keep(&self, id: InstanceId, range: IdMap) -> IdMap {
         self.lock().insert(id, range);
         range
@@ -175,7 +176,7 @@ fn refused(key: &str, range: IdMap, owner: &str) -> StepError {
     StepError::Refused(format!("{key}: some of the host IDs {}-{last} belong to {owner}", range.base))
 }
 
-/// Names the owner of a range, unless it is in another project, whose instances are none of the user's business.
+/// Describes the owner of a range. Does not reveal the name of an instance in another project.
 fn owner(view: &StateView, asking: &Instance, id: InstanceId) -> String {
     match view.instances.get(&id).filter(|other| other.project == asking.project) {
         Some(other) => format!("instance {}", other.name),
@@ -197,7 +198,7 @@ fn on_host(ids: &HostIds) -> IdMap {
     IdMap { base: ids.host, size: ids.count }
 }
 
-/// Whether all IDs of the range exist: the highest one means "nobody".
+/// Whether the range is non-empty and excludes `u32::MAX`, which is not a valid ID.
 fn exists(range: IdMap) -> bool {
     range.size > 0 && range.base.checked_add(range.size).is_some()
 }
@@ -207,18 +208,18 @@ fn overlap(one: IdMap, two: IdMap) -> bool {
     u64::from(one.base) < end(two) && u64::from(two.base) < end(one)
 }
 
-/// Picks a range outside those that are `busy`: the one that is `held`, which may grow, or the lowest.
-fn pick(held: Option<IdMap>, options: &IdMapOptions, mut busy: Vec<IdMap>) -> Option<IdMap> {
+/// Picks a range outside those that are `busy`: the one that is `current_range`, which may grow, or the lowest.
+fn pick(current_range: Option<IdMap>, options: &IdMapOptions, mut busy: Vec<IdMap>) -> Option<IdMap> {
     busy.sort_by_key(|range| range.base);
     let is_free = |range: &IdMap| exists(*range) && !busy.iter().any(|other| overlap(*range, *other));
-    let held = held.filter(is_free);
-    if let Some(held) = held.filter(|held| options.keeps(*held)) {
-        return Some(held);
+    let current_range = current_range.filter(is_free);
+    if let Some(current_range) = current_range.filter(|current_range| options.keeps(*current_range)) {
+        return Some(current_range);
     }
-    // Files of the host that the guest uses may belong to its IDs: it stays small rather than getting others.
-    let resized = held.and_then(|held| {
-        let mut ranges = options.sizes.iter().map(|size| IdMap { size: *size, ..held });
-        // One above all ids of the guest: files whose owners are changed on disk need it, in this pool or the next.
+    // Prefer the current base to a larger size: host files that the guest uses may be owned by its IDs.
+    let resized = current_range.and_then(|current_range| {
+        let mut ranges = options.sizes.iter().map(|size| IdMap { size: *size, ..current_range });
+        // The base must lie above all IDs of the guest, in case owners are shifted on disk, in this pool or another.
         ranges.find(|range| range.base >= range.size && is_free(range))
     });
     resized.or_else(|| options.sizes.iter().find_map(|size| lowest(*size, &busy)))
@@ -226,7 +227,7 @@ fn pick(held: Option<IdMap>, options: &IdMapOptions, mut busy: Vec<IdMap>) -> Op
 
 /// Returns the lowest free range. `busy` is sorted.
 fn lowest(size: u32, busy: &[IdMap]) -> Option<IdMap> {
-    let mut base = FIRST.max(size);
+    let mut base = FIRST_HOST_ID.max(size);
     for range in busy {
         if u64::from(range.base) >= u64::from(base) + u64::from(size) {
             break;

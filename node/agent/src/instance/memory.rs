@@ -1,4 +1,4 @@
-//! Saved memory of virtual machines. It lies beside the disk that it belongs to, and goes wherever that goes.
+//! Saved memory of virtual machines. It is stored beside the VM's disk, and is copied and moved with the disk.
 //!
 //! ```text
 //!   stop, shutdown of the host   save, then end the VM            its name is that of the disk's history
@@ -6,8 +6,8 @@
 //!   restore, refresh             it is deleted, unless the configuration names it
 //!   start                        the engine continues with it, if its name is known; any other is deleted
 //! ```
-//! **Invariants.** An engine never reads memory that this cluster has not saved: volumes and their snapshots may come from
-//! other servers. These cannot know the names, which are in the instance's configuration.
+//! **Invariants.** An engine never reads memory that this cluster has not saved: volumes and their snapshots may come
+//! from other servers. Those servers cannot know the names, which are stored in the instance's configuration.
 
 use std::collections::BTreeMap;
 use std::io::ErrorKind;
@@ -39,7 +39,7 @@ pub(super) fn of_snapshot(view: &ClusterState, instance: &Instance, snapshot: Sn
     (name == snapshot.0).then_some(name)
 }
 
-/// Returns how much memory can be saved without using the reserve of the state directory's disk, if the VM is on that.
+/// Returns the bytes available for saved memory above the reserve, if the VM is on the state directory's disk.
 pub(super) async fn spare(ctx: &Context, view: &ClusterState, instance: &Instance) -> Result<Option<u64>, StepError> {
     let Some(pool) = view.root_pool(&instance.project, &instance.spec) else { return Ok(None) };
     let store = ctx.pools.get(&pool)?;
@@ -57,7 +57,7 @@ pub(super) async fn suspend(
     let id = instance.id;
     match driver.inspect(id).await?.map(|guest| guest.state) {
         None | Some(State::Stopped) => return Ok(()),
-        // It cannot release devices that keep its memory from being saved.
+        // A paused VM cannot release the devices that prevent saving its memory.
         Some(State::Frozen) => driver.resume(id).await?,
         Some(State::Running) => {}
     }
@@ -82,11 +82,13 @@ async fn save(
     }
     let spare = spare.filter(|spare| limit.is_none_or(|limit| *spare < limit));
     let Err(error) = engine.save(instance.id, name, spare.or(limit)).await else { return Ok(()) };
-    // Engines know one limit, and name it after this key.
+    // The engine has only one limit, and its error always names this key, even if the reserve set the limit.
     let is_at_reserve = spare.is_some() && matches!(&error, Error::Unsupported(why) if why.contains(SIZE_STATE.name()));
-    match view.root_pool(&instance.project, &instance.spec).filter(|_| is_at_reserve || is_full(&error)) {
-        Some(pool) => Err(StepError::NoSpace(format!("its memory cannot be saved: storage pool {pool} is full"))),
-        None => Err(error.into()),
+    match view.root_pool(&instance.project, &instance.spec) {
+        Some(pool) if is_at_reserve || is_full(&error) => {
+            Err(StepError::NoSpace(format!("its memory cannot be saved: storage pool {pool} is full")))
+        }
+        Some(_) | None => Err(error.into()),
     }
 }
 
@@ -109,13 +111,13 @@ pub(super) async fn while_saved<T>(
     let snapshot = view.snapshots.get(&(instance.id, SnapshotId(name)));
     let limit = quota::save_limit(view, instance, snapshot.map(|snapshot| &snapshot.spec));
     let spare = spare(&agent.ctx, view, instance).await?;
-    // Nobody else resumes it.
+    // The lock keeps other tasks from resuming the VM.
     let lock = agent.migration.paused.lock(instance.id).await;
     let done = match save(&**driver, view, instance, name, limit, spare).await {
         Ok(()) => work.await,
         Err(why) => Err(why),
     };
-    // If this agent is killed before that, the next one does it: see `basalt_migration::source::vm`.
+    // If this agent is killed first, the next agent resumes the VM: see `basalt_migration::source::vm`.
     if let Err(error) = driver.resume(instance.id).await
         && !matches!(error, Error::NotRunning { .. } | Error::NotFound { .. })
     {
@@ -127,7 +129,7 @@ pub(super) async fn while_saved<T>(
 }
 
 /// Whether memory of this name was saved with the present disk of an instance.
-fn belongs(instance: &Instance, name: Uuid) -> bool {
+fn matches_disk(instance: &Instance, name: Uuid) -> bool {
     let config = &instance.spec.config;
     [VOLATILE_LAST_STATE_MEMORY, VOLATILE_UUID_GENERATION].iter().any(|key| key.of(config) == Some(name))
 }
@@ -141,22 +143,22 @@ pub(super) async fn choose(
     found: Option<&GuestStatus>,
     directory: &Path,
 ) -> Result<bool, StepError> {
-    // It may have been saved since its user did not want it: when the host shut down.
+    // `Memory::Forget` applies only to the first start of a request: a later host shutdown may have saved memory again.
     let is_first = found.is_none_or(|guest| guest.start != wanted.run.start);
     if !(is_first && wanted.run.memory == Memory::Forget) {
         match drivers.saved(directory).await {
-            Ok(Some(name)) if belongs(instance, name) => return Ok(true),
+            Ok(Some(name)) if matches_disk(instance, name) => return Ok(true),
             Err(error) if instance.spec.saved_memory().is_some() => return Err(error.into()),
             Ok(_) | Err(_) => {}
         }
     }
-    // Also if there is only a part, which an agent left that was killed.
+    // This also removes a partial file that a killed agent has left.
     drivers.forget(directory).await?;
     Ok(false)
 }
 
-/// Deletes the memory that a restore or a refresh has just brought with the disk, unless the VM is to resume from it: no
-/// quota would count it. The VM is down, and the job, which the cluster has confirmed, gives the disk a new history.
+/// Deletes the memory that a restore or refresh has brought with the disk, unless the VM is to resume from it: no quota
+/// would count it. This is safe because the VM is stopped and the confirmed job gives the disk a new generation.
 pub(super) async fn forget_foreign(ctx: &Context, view: &StateView, instance: &Instance) -> Result<(), StepError> {
     if instance.spec.kind == Kind::VirtualMachine {
         let directory = spec::vm_disk(ctx, view, instance).await?.state;
@@ -173,7 +175,7 @@ pub(super) async fn forget_foreign(ctx: &Context, view: &StateView, instance: &I
 pub(super) async fn record(ctx: &Context, view: &StateView, wanted: &Desired, runs: bool) {
     let vm = view.instances.get(&wanted.id).filter(|instance| instance.spec.kind == Kind::VirtualMachine);
     let Some(instance) = vm else { return };
-    let found = if runs { Ok(None) } else { look(ctx, view, instance).await };
+    let found = if runs { Ok(None) } else { find_saved_memory(ctx, view, instance).await };
     let recorded = match found {
         Ok(found) if found == instance.spec.saved_memory() => return,
         Ok(found) => {
@@ -187,7 +189,7 @@ pub(super) async fn record(ctx: &Context, view: &StateView, wanted: &Desired, ru
     }
 }
 
-async fn look(ctx: &Context, view: &StateView, instance: &Instance) -> Result<Option<Uuid>, StepError> {
+async fn find_saved_memory(ctx: &Context, view: &StateView, instance: &Instance) -> Result<Option<Uuid>, StepError> {
     let directory = spec::vm_disk(ctx, view, instance).await?.state;
-    Ok(ctx.drivers.saved(&directory).await?.filter(|name| belongs(instance, *name)))
+    Ok(ctx.drivers.saved(&directory).await?.filter(|name| matches_disk(instance, *name)))
 }

@@ -12,7 +12,7 @@ use super::plan::Actual;
 use crate::Context;
 use crate::volume::plan::FoundVolume;
 
-/// What there is on this host.
+/// Instances and volumes found on this host.
 #[derive(Debug, Default)]
 pub(crate) struct Traces {
     pub(crate) instances: BTreeSet<InstanceId>,
@@ -36,7 +36,7 @@ pub(crate) async fn everything_here(ctx: &Context) -> Traces {
                 let view = ctx.cluster.view();
                 for volume in found {
                     match volume.owner {
-                        // What a move has left of a volume may have no stamp, and look like a root volume.
+                        // A custom volume left by a move may have no stamp, and then looks like a root volume.
                         Owner::Instance(id) if !view.volumes.contains_key(&volume.id) => traces.instances.extend([id]),
                         Owner::Instance(_) | Owner::Custom => traces.volumes.extend([(volume.id, name.clone())]),
                     }
@@ -52,14 +52,16 @@ pub(crate) async fn everything_here(ctx: &Context) -> Traces {
 /// if `instance` is `None`.
 ///
 /// # Errors
-/// A driver or the instance's own pool does not say. Another pool keeps nobody waiting: a later pass finds what it has.
+/// Fails if a driver or the instance's own pool cannot be queried. Errors of other pools are left to a later pass.
 pub(super) async fn actual(ctx: &Context, id: InstanceId, instance: Option<&Instance>) -> Result<Actual, StepError> {
     let mut actual = Actual { guest: guest(ctx, id, instance).await?, ..Actual::default() };
     let view = ctx.cluster.view();
     let own_pool = instance.and_then(|i| view.root_pool(&i.project, &i.spec));
     // A volume whose pool is unavailable is not gone: return the error.
     let made = instance.filter(|i| i.run.intent != Intent::Deleted && i.report.as_ref().is_some_and(|r| r.made));
-    if let Some(own) = own_pool.as_ref().filter(|_| made.is_some()) {
+    if let Some(own) = own_pool.as_ref()
+        && made.is_some()
+    {
         ctx.pools.get(own)?;
     }
     for (name, store) in pools(ctx, instance) {

@@ -48,7 +48,7 @@ pub struct Desired {
     pub ephemeral: bool,
     /// Whether a volume of an earlier epoch is obsolete and must be replaced by a new one.
     pub rebuild: bool,
-    /// Epoch of the volume, if a failed rebuild has left that of an earlier one.
+    /// Epoch of the volume, if a failed rebuild has kept the volume of an earlier epoch.
     pub kept_volume: Option<Epoch>,
     /// Restore or refresh that is not settled yet.
     pub job: Option<Job>,
@@ -70,7 +70,7 @@ impl Actual {
         self.guest.as_ref().map_or(State::Stopped, |g| g.state)
     }
 
-    /// Returns the highest epoch of what is here.
+    /// Returns the higher of the guest's and the volume's epoch.
     pub(super) fn epoch(&self) -> Epoch {
         let guest = self.guest.as_ref().map(|guest| guest.epoch);
         guest.max(self.volume.map(|volume| volume.epoch)).unwrap_or_default()
@@ -158,7 +158,8 @@ pub fn plan(desired: &Desired, actual: &Actual) -> Vec<Step> {
             return Vec::new();
         }
         if guest.epoch < desired.epoch {
-            // Left from an earlier stay here. It must not run alongside the current guest, nor be mistaken for it.
+            // The guest is left from an earlier placement here. It must not run beside, or be mistaken for, the current
+            // one.
             return vec![HostStep::Destroy(Leftover::Guest).into()];
         }
     }
@@ -171,19 +172,19 @@ pub fn plan(desired: &Desired, actual: &Actual) -> Vec<Step> {
 /// Returns the plans that free space. They depend neither on each other nor on the guest, and are tried when [`plan`]
 /// has failed: a lack of space may be the cause.
 pub(super) fn plan_removals(desired: &Desired, actual: &Actual) -> Vec<Vec<Step>> {
-    let Plan::Last(last) = of_volume(desired, actual) else { return Vec::new() };
+    let Plan::Last(last) = volume_plan(desired, actual) else { return Vec::new() };
     if desired.run.intent == Intent::Deleted {
         return Vec::new();
     }
     let strays = actual.strays.then(|| vec![HostStep::Destroy(Leftover::Strays).into()]);
-    strays.into_iter().chain(last.into_iter().map(|step| around(desired, actual, step))).collect()
+    strays.into_iter().chain(last.into_iter().map(|step| expand_volume_step(desired, actual, step))).collect()
 }
 
 fn is_made(desired: &Desired) -> bool {
     desired.report.as_ref().is_some_and(|report| report.made)
 }
 
-fn of_volume(desired: &Desired, actual: &Actual) -> Plan {
+fn volume_plan(desired: &Desired, actual: &Actual) -> Plan {
     let root = volume::Desired {
         epoch: desired.epoch,
         kept: desired.kept_volume,
@@ -199,8 +200,9 @@ fn of_volume(desired: &Desired, actual: &Actual) -> Plan {
 fn with_volume(desired: &Desired, actual: &Actual) -> Vec<Step> {
     let made = is_made(desired);
     let has_failed = settled(desired) && desired.report.as_ref().is_some_and(|report| report.phase == Phase::Failed);
-    let expand = |steps: Vec<VolumeStep>| steps.into_iter().flat_map(|step| around(desired, actual, step)).collect();
-    match of_volume(desired, actual) {
+    let expand =
+        |steps: Vec<VolumeStep>| steps.into_iter().flat_map(|step| expand_volume_step(desired, actual, step)).collect();
+    match volume_plan(desired, actual) {
         Plan::Stale => Vec::new(),
         Plan::Unusable(_) if has_failed => without_volume(desired),
         Plan::Unusable(why) => vec![Message::Report { phase: Phase::Failed, made, reason: Some(why.into()) }.into()],
@@ -216,8 +218,8 @@ fn with_volume(desired: &Desired, actual: &Actual) -> Vec<Step> {
     }
 }
 
-/// Returns a step of the root volume with its report, and with what it requires of the guest.
-fn around(desired: &Desired, actual: &Actual, step: VolumeStep) -> Vec<Step> {
+/// Expands a step of the root volume with the guest steps that it requires, and with its report.
+fn expand_volume_step(desired: &Desired, actual: &Actual, step: VolumeStep) -> Vec<Step> {
     let host = Step::Host(HostStep::Volume(step));
     match step {
         // A failed creation is not retried until the user makes a new request.
@@ -290,7 +292,7 @@ fn execute(desired: &Desired, actual: &Actual) -> Vec<Step> {
         (Intent::Running, State::Running) if same_start => vec![report(Phase::Running)],
         (Intent::Running, State::Frozen) if same_start => vec![HostStep::Resume.into(), report(Phase::Running)],
         (Intent::Running, State::Running | State::Frozen) => std::iter::once(stop).chain(start()).collect(),
-        // Also for a guest that is paused already: the step ends what an aborted migration has left in its engine.
+        // Pause even a paused guest: the step clears state that an aborted migration has left in the engine.
         (Intent::Frozen, State::Running | State::Frozen) => vec![HostStep::Pause.into(), report(Phase::Frozen)],
         (Intent::Frozen, State::Stopped) => {
             let reason = Some("Instance is not running".into());

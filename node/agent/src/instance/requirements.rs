@@ -1,5 +1,5 @@
-//! What an instance needs to start. Without what its image needs, as the image's server says, an old system hangs in its
-//! init without a word.
+//! Checks an instance's requirements before it starts, including those that its image declares. Without the check, an
+//! old system would hang in its init process with no message.
 
 use basalt_model::instance::{Config, Engine, Instance, Kind};
 use basalt_model::keys::instance::{
@@ -13,12 +13,12 @@ use basalt_runtime::fs;
 use basalt_step::StepError;
 
 /// Exists if the host has control groups of version 1 for systemd.
-const SYSTEMD_GROUPS: &str = "/sys/fs/cgroup/systemd";
+const SYSTEMD_CGROUP_V1: &str = "/sys/fs/cgroup/systemd";
 
-/// What the instance's member has.
+/// Capabilities of the instance's member.
 #[derive(Debug, Clone, Copy)]
 struct Host {
-    old_groups: bool,
+    has_cgroup_v1: bool,
     offer: Option<Offer>,
     runs_microvms: bool,
 }
@@ -37,20 +37,25 @@ pub(super) fn check(view: &ClusterState, instance: &Instance) -> Result<(), Step
     }
     let announced = instance.placement.owner().and_then(|(owner, _)| Some(&view.members.get(&owner)?.announced));
     let host = Host {
-        old_groups: fs::exists(SYSTEMD_GROUPS),
+        has_cgroup_v1: fs::exists(SYSTEMD_CGROUP_V1),
         offer: announced.and_then(|announced| announced.offer),
         runs_microvms: announced.is_none_or(|announced| announced.drivers.contains_key(Engine::Vmm.as_str())),
     };
-    shortfall(instance.spec.kind, &config, host).map_or(Ok(()), |shortfall| Err(StepError::Refused(shortfall)))
+    unmet_requirement(instance.spec.kind, &config, host)
+        .map_or(Ok(()), |unmet_requirement| Err(StepError::Refused(unmet_requirement)))
 }
 
-fn shortfall(kind: Kind, config: &Config, Host { old_groups, offer, runs_microvms }: Host) -> Option<String> {
+fn unmet_requirement(
+    kind: Kind,
+    config: &Config,
+    Host { has_cgroup_v1, offer, runs_microvms }: Host,
+) -> Option<String> {
     let needs = |name: &str, wanted: fn(&str) -> bool| {
         config.get(&IMAGE.with(format_args!("requirements.{name}"))).is_some_and(|value| wanted(value))
     };
     let conflict = key_conflicts(config).into_iter().next();
     match kind {
-        // It has no firmware, so the rest does not apply.
+        // A microVM has no firmware, so the other checks do not apply.
         Kind::VirtualMachine if microvm::is_chosen(config) => (!runs_microvms).then(|| {
             format!("this member cannot run microVMs, which need working KVM and basalt-vmm: {}", microvm::REMEDY)
         }),
@@ -64,7 +69,7 @@ fn shortfall(kind: Kind, config: &Config, Host { old_groups, offer, runs_microvm
                  nested=1, or move the VM"
             ))
         }
-        Kind::Container if needs("cgroup", |version| version == "v1") && !old_groups => Some(
+        Kind::Container if needs("cgroup", |version| version == "v1") && !has_cgroup_v1 => Some(
             "its image requires control groups v1, which this member does not have: use a newer release of the \
              guest OS, or boot the member with systemd.unified_cgroup_hierarchy=0"
                 .to_owned(),
@@ -111,14 +116,14 @@ mod tests {
             (vm, ("limits.memory.merge", "true"), ("user.x", ""), ""),
             (container, ("image.requirements.secureboot", "false"), ("user.x", ""), ""),
         ] {
-            let host = Host { old_groups: false, offer: Some(Offer::default()), runs_microvms: false };
-            let shortfall = shortfall(kind, &map(&[needs, given]), host);
-            assert_eq!(shortfall.is_none(), reported.is_empty(), "{needs:?} {given:?}");
-            assert!(shortfall.unwrap_or_default().contains(reported), "{needs:?} {given:?}");
+            let host = Host { has_cgroup_v1: false, offer: Some(Offer::default()), runs_microvms: false };
+            let unmet_requirement = unmet_requirement(kind, &map(&[needs, given]), host);
+            assert_eq!(unmet_requirement.is_none(), reported.is_empty(), "{needs:?} {given:?}");
+            assert!(unmet_requirement.unwrap_or_default().contains(reported), "{needs:?} {given:?}");
         }
-        let host = Host { old_groups: true, offer: None, runs_microvms: true };
-        assert_eq!(shortfall(vm, &map(&[("vm.engine", "micro"), ("security.csm", "true")]), host), None);
-        assert_eq!(shortfall(container, &map(&[("image.requirements.cgroup", "v1")]), host), None);
-        assert_eq!(shortfall(vm, &map(&[("hardware.nested", "true")]), host), None);
+        let host = Host { has_cgroup_v1: true, offer: None, runs_microvms: true };
+        assert_eq!(unmet_requirement(vm, &map(&[("vm.engine", "micro"), ("security.csm", "true")]), host), None);
+        assert_eq!(unmet_requirement(container, &map(&[("image.requirements.cgroup", "v1")]), host), None);
+        assert_eq!(unmet_requirement(vm, &map(&[("hardware.nested", "true")]), host), None);
     }
 }

@@ -1,4 +1,4 @@
-//! Restarts guests that were paused when they had to be killed with the lease.
+//! Restarts paused guests that were killed when the member's lease expired.
 
 use basalt_driver::{GuestStatus, State};
 use basalt_model::instance::{Instance, Intent};
@@ -8,7 +8,7 @@ use crate::Context;
 use crate::instance::autostart;
 use crate::instance::plan::Desired;
 
-/// Requests the start of a guest that was paused when it had to end with the lease. Otherwise it would be reported as stopped.
+/// Requests the start of a paused guest that was killed at lease expiry. Otherwise it would be reported as stopped.
 pub(super) async fn revive(ctx: &Context, instance: &Instance, wanted: &Desired) -> Option<Pass> {
     if wanted.run.intent != Intent::Frozen {
         return None;
@@ -19,7 +19,7 @@ pub(super) async fn revive(ctx: &Context, instance: &Instance, wanted: &Desired)
     }
     match autostart::try_request(ctx, instance.id, wanted.run.request, wanted.autostart).await {
         Ok(starts) => starts.then_some(Pass::Again),
-        Err(why) if why.passes() => Some(Pass::Later(why)),
+        Err(why) if why.is_transient() => Some(Pass::Later(why)),
         Err(why) => {
             tracing::warn!(instance = %instance.name, %why, "cannot be started again after it was paused");
             None
@@ -27,8 +27,7 @@ pub(super) async fn revive(ctx: &Context, instance: &Instance, wanted: &Desired)
     }
 }
 
-/// Whether a guest has ended that was paused, or about to be. One that has ended with its host starts after the boot: see
-/// `autostart`.
+/// Whether a guest that was paused, or about to be, has stopped during this boot. For earlier boots, see `autostart`.
 fn has_ended_paused(wanted: &Desired, guest: &GuestStatus) -> bool {
     let ran = wanted.report.as_ref().is_some_and(|held| held.phase.runs());
     let is_paused = wanted.run.intent == Intent::Frozen && ran;

@@ -8,8 +8,7 @@ use basalt_storage::NewVolume;
 
 use crate::instance::plan::Desired;
 
-/// Returns the root volume that an instance must get. One of an earlier epoch that it replaces stays until it is
-/// complete.
+/// Describes the root volume to create for an instance. A volume that it replaces stays until the new one is complete.
 pub(crate) fn new_volume(view: &ClusterState, instance: &Instance, wanted: &Desired, root: &Root) -> NewVolume {
     NewVolume { replaces: wanted.rebuild, ..root_volume(view, instance, wanted.epoch, root) }
 }

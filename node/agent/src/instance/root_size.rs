@@ -1,4 +1,4 @@
-//! Sizes of stopped containers, whose files can still be written through the API.
+//! Resizes the root volumes of stopped containers, whose files can still be written through the API.
 //!
 //! A running guest gets its size with the rest of its configuration, and so does one that starts. That also covers a
 //! failure here, and a change while the agent was down. A VM's disk grows only at its start: it could not shrink again.
@@ -21,9 +21,9 @@ pub(crate) struct RootSizes(Mutex<BTreeMap<InstanceId, Sizes>>);
 
 #[derive(Debug, Clone, Copy)]
 struct Sizes {
-    /// In its last pass.
+    /// Configured size at the instance's last pass.
     last: Option<u64>,
-    /// The last one that was applied to the running guest, or with which that was started. Its content may exceed it.
+    /// Last size that the running guest accepted or was started with. The volume's content may exceed it.
     accepted: Option<u64>,
 }
 
@@ -36,8 +36,10 @@ impl RootSizes {
     pub(super) async fn follow(
         &self,
         ctx: &Context,
-        (view, instance): (&StateView, &Instance),
-        (wanted, actual): (&Desired, &Actual),
+        view: &StateView,
+        instance: &Instance,
+        wanted: &Desired,
+        actual: &Actual,
     ) {
         if instance.spec.kind != Kind::Container {
             return;
@@ -53,7 +55,7 @@ impl RootSizes {
             // A job may replace the volume: the pass after it makes the change.
             wanted.job.is_none() && std::mem::replace(&mut sizes.last, root.size) != root.size
         };
-        if !has_changed || !is_stopped || !instance.made() {
+        if !has_changed || !is_stopped || !instance.has_root_volume() {
             return;
         }
         let Some(store) = ctx.pools.get(&root.pool).ok().filter(|store| store.volumes.limits_files()) else { return };
@@ -63,8 +65,8 @@ impl RootSizes {
         }
     }
 
-    /// Takes the result of giving a running container this size. Ignores a refusal if the size is not part of the present
-    /// change, which it must not block.
+    /// Records the result of resizing a running container. A refusal is ignored if the size has not changed, so that it
+    /// does not block other configuration changes.
     pub(super) fn settle(
         &self,
         instance: &Instance,

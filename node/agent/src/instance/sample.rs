@@ -20,23 +20,23 @@ use crate::Agent;
 use crate::device::nic;
 
 /// Sampling interval of a guest, and the shorter interval for its first seconds, while it still gets its addresses.
-const PERIOD: Duration = Duration::from_secs(10);
-const EARLY: Duration = Duration::from_millis(500);
-const EARLY_FOR: Duration = Duration::from_secs(15);
+const SAMPLE_INTERVAL: Duration = Duration::from_secs(10);
+const EARLY_INTERVAL: Duration = Duration::from_millis(500);
+const EARLY_PHASE: Duration = Duration::from_secs(15);
 /// Sampling interval of a guest that has not reported its interfaces yet, and how long this interval applies. It is also the
 /// shortest one of a virtual machine, which spends its own CPU time on each answer.
-const BOOTING: Duration = Duration::from_secs(2);
-const BOOTING_FOR: Duration = Duration::from_secs(180);
-/// How often disk usage of volumes is measured, at most. Some pools have to look at each file for that, so it is rarer for
-/// large volumes: this many times as long as it has taken.
-const DISK_PERIOD: Duration = Duration::from_secs(60);
-const DISK_REST: u32 = 100;
+const BOOT_INTERVAL: Duration = Duration::from_secs(2);
+const BOOT_PHASE: Duration = Duration::from_secs(180);
+/// Shortest interval between measurements of disk usage. Some pools must scan every file, so the interval is also at
+/// least `DISK_INTERVAL_FACTOR` times the duration of the last measurement.
+const DISK_INTERVAL: Duration = Duration::from_secs(60);
+const DISK_INTERVAL_FACTOR: u32 = 100;
 
 /// Shortest time over which rates are averaged, however often a guest is measured.
-const WINDOW: Duration = Duration::from_secs(9);
+const RATE_WINDOW: Duration = Duration::from_secs(9);
 
 /// Number of guests measured concurrently.
-const AT_ONCE: usize = 16;
+const MAX_CONCURRENT_SAMPLES: usize = 16;
 
 #[derive(Debug, Clone)]
 struct Sample {
@@ -47,7 +47,7 @@ struct Sample {
     taken: Option<(Instant, Duration)>,
     /// When disk usage was last measured, and how long that took.
     disk_taken: Option<(Instant, Duration)>,
-    /// The counters at the beginning of the next rates.
+    /// Time and counters from which the next rates are computed.
     counted: Option<(Instant, Counters)>,
     live: LiveState,
 }
@@ -61,7 +61,7 @@ impl Samples {
         self.0.lock().unwrap_or_else(std::sync::PoisonError::into_inner)
     }
 
-    /// Records the agent's latest look at a guest; drops the sample if the guest does not run.
+    /// Records a guest's latest status; drops the sample if the guest does not run.
     pub(crate) fn guest(&self, id: InstanceId, found: Option<&GuestStatus>) {
         let running = found.filter(|g| g.state != State::Stopped);
         match running.and_then(|g| g.pid.map(|pid| (pid, g.started_at.unwrap_or_default()))) {
@@ -105,24 +105,24 @@ impl Samples {
         let now = Instant::now();
         let due = |sample: &Sample| {
             let age = now.duration_since(sample.first_seen);
-            // Of a virtual machine without an answer from its agent, the host only sees some interfaces without addresses.
+            // Until a VM's guest agent answers, the host sees only interfaces without addresses.
             let is_reported = |link: &LiveInterface| link.name == "lo" || !link.addresses.is_empty();
             let period = match !sample.live.interfaces.iter().any(is_reported) {
-                _ if age < EARLY_FOR => EARLY,
+                _ if age < EARLY_PHASE => EARLY_INTERVAL,
                 // A virtual machine reports its addresses once its agent runs.
-                true if age < BOOTING_FOR => BOOTING,
-                true | false => PERIOD,
+                true if age < BOOT_PHASE => BOOT_INTERVAL,
+                true | false => SAMPLE_INTERVAL,
             };
             sample.taken.is_none_or(|(taken, shortest)| now.duration_since(taken) >= period.max(shortest))
         };
         let disk = |sample: &Sample| {
-            let period = |took: Duration| DISK_PERIOD.max(took.saturating_mul(DISK_REST));
+            let period = |took: Duration| DISK_INTERVAL.max(took.saturating_mul(DISK_INTERVAL_FACTOR));
             sample.disk_taken.is_none_or(|(taken, took)| now.duration_since(taken) >= period(took))
         };
         self.lock().iter().filter(|(_, s)| due(s)).map(|(id, s)| (*id, disk(s))).collect()
     }
 
-    /// Keeps what was measured. `disk` is how long its disk took; `None` if that was left out.
+    /// Stores a measurement. `disk` is the duration of the disk measurement; `None` if disk usage was not measured.
     fn keep(&self, id: InstanceId, kind: Kind, measured: LiveState, disk: Option<Duration>) -> Option<LiveState> {
         let mut samples = self.lock();
         let sample = samples.get_mut(&id)?;
@@ -133,15 +133,18 @@ impl Samples {
         let now = Instant::now();
         let counters = counters(&measured);
         let (since, earlier) = *sample.counted.get_or_insert((now, counters));
-        let is_due = now - since >= WINDOW;
+        let is_due = now - since >= RATE_WINDOW;
         if is_due {
             sample.counted = Some((now, counters));
         }
-        let rates = sample.live.rates.filter(|_| !is_due).or_else(|| counters.since(earlier, now - since));
+        let rates = match sample.live.rates {
+            Some(rates) if !is_due => Some(rates),
+            Some(_) | None => counters.since(earlier, now - since),
+        };
         let pid = sample.pid;
         let started_at = sample.started_at;
         sample.live = LiveState { pid, started_at, disk_used, disk_total, rates, ..measured };
-        sample.taken = Some((now, if kind == Kind::VirtualMachine { BOOTING } else { EARLY }));
+        sample.taken = Some((now, if kind == Kind::VirtualMachine { BOOT_INTERVAL } else { EARLY_INTERVAL }));
         sample.disk_taken = disk.map(|took| (now, took)).or(sample.disk_taken);
         Some(sample.live.clone())
     }
@@ -151,7 +154,7 @@ impl Samples {
 fn counters(live: &LiveState) -> Counters {
     let has_devices = live.interfaces.iter().any(|link| !link.host_name.is_empty());
     let counts = |link: &&LiveInterface| if has_devices { !link.host_name.is_empty() } else { link.name != "lo" };
-    // A virtual machine may report any figures.
+    // Saturate, because a VM can report arbitrary values.
     let links = |bytes: fn(&LiveInterface) -> u64| {
         live.interfaces.iter().filter(counts).map(bytes).fold(0, u64::saturating_add)
     };
@@ -168,7 +171,7 @@ fn counters(live: &LiveState) -> Counters {
 /// Samples guests until shutdown.
 pub async fn run(agent: Arc<Agent>) {
     let shutdown = agent.ctx.supervisor.shutdown().clone();
-    let mut tick = tokio::time::interval(EARLY);
+    let mut tick = tokio::time::interval(EARLY_INTERVAL);
     tick.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
     loop {
         tokio::select! {
@@ -177,7 +180,7 @@ pub async fn run(agent: Arc<Agent>) {
         }
         // A guest that does not answer must not delay the others for long.
         let due = futures_util::stream::iter(agent.ctx.samples.due());
-        due.for_each_concurrent(AT_ONCE, |(id, with_disk)| agent.measure(id, with_disk).map(drop)).await;
+        due.for_each_concurrent(MAX_CONCURRENT_SAMPLES, |(id, with_disk)| agent.measure(id, with_disk).map(drop)).await;
     }
 }
 
@@ -265,7 +268,7 @@ struct Inside {
 async fn inside(driver: &dyn InstanceDriver, id: InstanceId, view: &basalt_model::StateView) -> Inside {
     let (links, processes, measured) = match driver.links(id).await {
         Ok(Links::Reported { links, processes, measured }) => {
-            (links.into_iter().map(reported).collect(), Some(processes), measured.unwrap_or_default())
+            (links.into_iter().map(from_guest_link).collect(), Some(processes), measured.unwrap_or_default())
         }
         Ok(Links::Namespace(pid)) => (in_namespace(pid).await, None, Measured::default()),
         Err(error) => {
@@ -283,7 +286,7 @@ async fn inside(driver: &dyn InstanceDriver, id: InstanceId, view: &basalt_model
 
 async fn in_namespace(pid: u32) -> Vec<LiveInterface> {
     match basalt_net::netns_addresses(pid).await {
-        Ok(links) => links.into_iter().map(seen).collect(),
+        Ok(links) => links.into_iter().map(from_host_link).collect(),
         Err(error) => {
             tracing::debug!(pid, %error, "the guest's interfaces cannot be read");
             Vec::new()
@@ -291,7 +294,7 @@ async fn in_namespace(pid: u32) -> Vec<LiveInterface> {
     }
 }
 
-fn seen(link: basalt_net::Link) -> LiveInterface {
+fn from_host_link(link: basalt_net::Link) -> LiveInterface {
     LiveInterface {
         name: link.name.to_string(),
         host_name: String::new(),
@@ -310,7 +313,7 @@ fn seen(link: basalt_net::Link) -> LiveInterface {
     }
 }
 
-fn reported(link: Link) -> LiveInterface {
+fn from_guest_link(link: Link) -> LiveInterface {
     let Link { name, mac, mtu, up, addresses, received, sent } = link;
     LiveInterface {
         name,
@@ -344,7 +347,7 @@ fn disk(used: DiskUsage) -> LiveDisk {
 fn host_names(id: InstanceId, view: &basalt_model::StateView) -> BTreeMap<Mac, String> {
     let Some(instance) = view.instances.get(&id) else { return BTreeMap::new() };
     let pair = |(device, parsed): (String, Device)| {
-        let mac = parsed.nic().filter(|nic| nic.parent.has_other_end())?.mac;
+        let mac = parsed.nic().filter(|nic| nic.parent.has_host_peer())?.mac;
         Some((instance.spec.mac(&device, mac)?, nic::host_interface(id, &device)))
     };
     view.parsed_devices(&instance.project, &instance.spec).into_iter().filter_map(pair).collect()

@@ -22,13 +22,13 @@ use super::memory;
 
 /// How long the service manager may take to answer.
 const TIMEOUT: Duration = Duration::from_secs(5);
-/// How long a guest that did not shut down in time may take to end.
-const END: Duration = Duration::from_secs(20);
+/// How long a guest may take to exit after it has been killed.
+const KILL_TIMEOUT: Duration = Duration::from_secs(20);
 /// How long it may take to save the memory of a guest.
-const SAVE: Duration = Duration::from_secs(15 * 60);
+const SAVE_TIMEOUT: Duration = Duration::from_secs(15 * 60);
 /// Name of the task that reports to the cluster which guests others may take over.
 pub const REPORT_TASK: &str = "guests under a lease";
-/// Name of the task that starts the guard process, and gives it its orders.
+/// Name of the task that starts the guard process and sends it the lease.
 pub const LEASE_TASK: &str = "lease of guests";
 
 /// Whether the host is shutting down or rebooting, and not just this program. Without systemd the answer is no. A soft
@@ -50,7 +50,7 @@ pub async fn host_is_stopping(runner: &dyn CommandRunner) -> bool {
 /// changes.
 pub async fn keep_on_owner(cluster: &dyn Cluster, shutdown: &Shutdown, state_dir: &Path) {
     let released = async {
-        // What the agent says last would otherwise count after the guard has ended.
+        // Wait for both tasks: otherwise their last proposal could take effect after the guard process has exited.
         shutdown.gate().without(REPORT_TASK).await;
         shutdown.gate().without(LEASE_TASK).await;
         let is_guarded = cluster.view().assigned_to(cluster.standing().me).any(Instance::is_guarded);
@@ -65,7 +65,7 @@ pub async fn keep_on_owner(cluster: &dyn Cluster, shutdown: &Shutdown, state_dir
     }
 }
 
-/// Notifies the cluster that this host no longer guards any guests. Returns whether the cluster knows.
+/// Notifies the cluster that this host no longer guards any guests. Returns whether the cluster has recorded that.
 async fn release(cluster: &dyn Cluster) -> bool {
     let me = cluster.standing().me;
     let mut is_first = true;
@@ -78,10 +78,10 @@ async fn release(cluster: &dyn Cluster) -> bool {
         let release = |(id, epoch)| cluster.propose(Command::Failover(FailoverCommand::Guard { id, epoch, on: false }));
         let released = join_all(owners.map(release)).await;
         if released.is_empty() {
-            // Others take over from a fenced member whatever it says, so its guard has to stay.
+            // A fenced member's instances fail over regardless of its reports, so its guard process must stay.
             return !view.is_fenced(me);
         }
-        // One that is refused has another owner by now, for example.
+        // A rejection is a definite answer: the instance may have another owner by now.
         let is_unknown = |error: &ProposeError| !matches!(error, ProposeError::Rejected(_));
         if released.iter().any(|outcome| outcome.as_ref().is_err_and(is_unknown)) {
             break;
@@ -91,7 +91,7 @@ async fn release(cluster: &dyn Cluster) -> bool {
     false
 }
 
-/// Whether a guest runs on this host, or may do so because its engine does not say.
+/// Whether a guest runs on this host. Also true if an engine cannot list its guests.
 pub async fn any_guest_runs(drivers: &Drivers) -> bool {
     let lists = join_all(drivers.all().map(|driver| driver.list())).await;
     !lists.iter().all(|list| list.as_ref().is_ok_and(|guests| guests.iter().all(|guest| guest.state == State::Stopped)))
@@ -112,7 +112,7 @@ pub async fn stop_guests(drivers: &Drivers, state: &ClusterState) {
             let config = known.map(|found| state.expanded_config(&found.project, &found.spec)).unwrap_or_default();
             let wave_key =
                 (Reverse(instance::BOOT_STOP_PRIORITY.of(&config)), instance::BOOT_AUTOSTART_PRIORITY.of(&config));
-            let saved = known.filter(|_| is_saved(&config));
+            let saved = if is_saved(&config) { known } else { None };
             waves.entry(wave_key).or_default().push(async move {
                 if !suspend(&**driver, state, saved).await {
                     stop(&**driver, guest.id, timeout(&config)).await;
@@ -139,7 +139,7 @@ fn is_saved(config: &Config) -> bool {
 /// Stops a guest whose memory should be saved. Returns whether that succeeded.
 async fn suspend(driver: &dyn InstanceDriver, state: &ClusterState, saved: Option<&Instance>) -> bool {
     let Some(instance) = saved else { return false };
-    match tokio::time::timeout(SAVE, memory::suspend(driver, state, instance, None)).await {
+    match tokio::time::timeout(SAVE_TIMEOUT, memory::suspend(driver, state, instance, None)).await {
         Ok(Ok(())) => {
             tracing::info!(instance = %instance.name, "saved at host shutdown");
             return true;
@@ -160,7 +160,7 @@ async fn stop(driver: &dyn InstanceDriver, id: InstanceId, timeout: Option<u32>)
         }
         driver.stop(id, StopMode { force: true, timeout_secs: None }).await
     };
-    match tokio::time::timeout(Duration::from_secs(timeout.unwrap_or_default().into()) + END, stopping).await {
+    match tokio::time::timeout(Duration::from_secs(timeout.unwrap_or_default().into()) + KILL_TIMEOUT, stopping).await {
         Ok(Ok(())) => tracing::info!(instance = %id, "stopped with its host"),
         Ok(Err(error)) => tracing::error!(instance = %id, %error, "cannot be stopped with its host"),
         Err(_) => tracing::error!(instance = %id, "did not exit in time"),

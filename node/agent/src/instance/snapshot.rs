@@ -1,4 +1,4 @@
-//! What snapshots of a root volume have to do with its guest.
+//! Snapshot steps that involve the guest: freezing its file systems, and the scheduled snapshot at its start.
 
 use basalt_model::command::SnapshotCommand;
 use basalt_model::instance::Instance;
@@ -25,9 +25,13 @@ pub(super) async fn quiesced(
     let taken = take.await;
     let Some(frozen) = frozen else { return taken };
     let stayed = frozen.end().await;
-    // Not that of a backup.
+    // The temporary snapshot of a backup has no record.
     let is_recorded = view.snapshots.contains_key(&(instance.id, snapshot));
-    if let Some((_, epoch)) = instance.placement.owner().filter(|_| stayed && is_recorded && taken.is_ok()) {
+    if let Some((_, epoch)) = instance.placement.owner()
+        && stayed
+        && is_recorded
+        && taken.is_ok()
+    {
         let command = SnapshotCommand::Quiesced { instance: instance.id, id: snapshot, epoch };
         if let Err(error) = ctx.cluster.propose(Command::Snapshot(command)).await {
             tracing::debug!(instance = %instance.name, %error, "cannot record that the file systems were frozen");
@@ -39,7 +43,7 @@ pub(super) async fn quiesced(
 /// Takes the snapshot that `snapshots.schedule` wants at each start. The caller must hold the volume's lock.
 ///
 /// # Errors
-/// The snapshot could not be taken. If it was recorded, the next pass takes it of the running guest.
+/// If the snapshot was recorded but could not be taken, the next pass takes it while the guest runs.
 pub(super) async fn of_start(ctx: &Context, view: &StateView, instance: &Instance) -> Result<(), StepError> {
     let Some(create) = snapshot_schedule::at_start(view, instance, ctx.clock.now()) else { return Ok(()) };
     let Command::Snapshot(SnapshotCommand::Create { id, .. }) = create else { return Ok(()) };

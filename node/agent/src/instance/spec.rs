@@ -1,5 +1,5 @@
-//! Builds the driver's guest specification from the instance's configuration. Values that must be drawn (MAC addresses,
-//! ID range) are drawn once, and recorded as `volatile.*` before they are used.
+//! Builds the driver's guest specification from the instance's configuration. Generated values (MAC addresses, ID
+//! range) are generated once, and recorded as `volatile.*` before they are used.
 
 mod cloud_init;
 mod container;
@@ -27,7 +27,7 @@ use uuid::Uuid;
 
 use super::plan::Desired;
 use crate::device::{self, GuestDevices};
-use crate::volatile::Drawn;
+use crate::volatile::VolatileChanges;
 use crate::{Agent, Context};
 
 /// Stays the same as long as the disk's history continues; copies and restores get a new value.
@@ -36,12 +36,12 @@ const GENERATION: &str = keys::VOLATILE_UUID_GENERATION.name();
 /// What a specification is for. This decides what happens if the host cannot provide one of the guest's devices.
 #[derive(Debug, Clone, Copy)]
 pub(crate) enum Purpose<'a> {
-    /// A start of a guest that is down: it fails.
+    /// Start of a stopped guest: the start fails.
     Start,
-    /// A restart of this guest, which runs: it is refused before the guest is stopped.
+    /// Restart of a running guest: the restart is refused before the guest is stopped.
     Restart(&'a GuestStatus),
-    /// A change to this running guest: it keeps what it has of the device, and all other changes are applied. Not
-    /// supported for VMs.
+    /// Live update of a running guest: the device stays as it is, and all other changes are applied. Not supported for
+    /// VMs.
     Change(&'a GuestStatus),
 }
 
@@ -64,20 +64,20 @@ pub(crate) async fn build(
 ) -> Result<GuestSpec, StepError> {
     let ctx = &agent.ctx;
     let mut config = view.expanded_config(&instance.project, &instance.spec);
-    let mut drawn = Drawn::new(instance);
-    let stays = matches!(purpose, Purpose::Change(_)) && instance.spec.kind == Kind::Container;
+    let mut volatile_changes = VolatileChanges::new(instance);
+    let keeps_running = matches!(purpose, Purpose::Change(_)) && instance.spec.kind == Kind::Container;
     if instance.spec.kind == Kind::Container {
-        container::confine(view, instance, &mut config, stays)?;
+        container::confine(view, instance, &mut config, keeps_running)?;
     }
     let GuestDevices { nics, mut disks, files, proxies, volumes, mut missing } =
-        device::build(ctx, view, instance, &mut drawn, stays).await?;
-    fail_for(&missing, stays)?;
-    let cloud_init_id = identify(view, &config, wanted, purpose, &mut drawn);
+        device::build(ctx, view, instance, &mut volatile_changes, keeps_running).await?;
+    check_missing_devices(&missing, keeps_running)?;
+    let cloud_init_id = identify(view, &config, wanted, purpose, &mut volatile_changes);
     let mut limits = limits(&config, ctx, instance.id)?;
     let own = match instance.spec.kind {
-        Kind::Container => {
-            Own::Container(container::choose(agent, view, &config, &mut drawn, purpose.running()).await?)
-        }
+        Kind::Container => KindSettings::Container(
+            container::choose(agent, view, &config, &mut volatile_changes, purpose.running()).await?,
+        ),
         Kind::VirtualMachine => {
             // For a virtual machine, a count is its number of processors, not a set of host CPUs to run on.
             let count = keys::LIMITS_CPU.of(&config);
@@ -85,14 +85,14 @@ pub(crate) async fn build(
             if !matches!(count, Some(Cpu::Set(_))) {
                 limits.cpu_set = None;
             }
-            let generation_id = drawn.draw(GENERATION, || Uuid::new_v4().to_string());
+            let generation_id = volatile_changes.get_or_generate(GENERATION, || Uuid::new_v4().to_string());
             let generation_id = generation_id.parse().map_err(|_| format!("{GENERATION}: is not a UUID"))?;
-            Own::Vm(vm::Chosen { processors, vsock_id: vsock_id(view, &mut drawn)?, generation_id })
+            KindSettings::Vm(vm::Chosen { processors, vsock_id: vsock_id(view, &mut volatile_changes)?, generation_id })
         }
     };
-    record(ctx, wanted, drawn.into_changes()).await?;
+    record(ctx, wanted, volatile_changes.into_changes()).await?;
     let guest = match own {
-        Own::Container(chosen) => {
+        KindSettings::Container(chosen) => {
             let container = container::build(ctx, view, instance, &config, chosen).await?;
             limits.processes = basalt_model::quota::process_limit(view, instance);
             limits.disks =
@@ -103,15 +103,14 @@ pub(crate) async fn build(
             let refused = owners::own(ctx, view, instance, container.id_map, volumes).await;
             disks.retain(|disk| refused.iter().all(|(device, _)| *device != disk.device));
             missing.extend(refused);
-            fail_for(&missing, stays)?;
+            check_missing_devices(&missing, keeps_running)?;
             Guest::Container(container)
         }
-        Own::Vm(chosen) => {
+        KindSettings::Vm(chosen) => {
             let disk = vm_disk(ctx, view, instance).await?;
-            fail_for(&owners::own(ctx, view, instance, None, volumes).await, stays)?;
-            let keeps_cd = matches!(purpose, Purpose::Start) && goes_on(view, instance, wanted);
-            let seed = (&config, cloud_init_id.as_str(), keeps_cd);
-            disks.extend(cloud_init::disks(ctx, view, instance, seed, &disk.state).await?);
+            check_missing_devices(&owners::own(ctx, view, instance, None, volumes).await, keeps_running)?;
+            let keeps_cd = matches!(purpose, Purpose::Start) && resumes_from_memory(view, instance, wanted);
+            disks.extend(cloud_init::disks(ctx, view, instance, &config, &cloud_init_id, keeps_cd, &disk.state).await?);
             Guest::Vm(vm::build(view, instance, &config, chosen, disk))
         }
     };
@@ -135,60 +134,60 @@ pub(crate) async fn build(
 }
 
 /// Whether a VM has yet to be received from another member. Nothing can be recorded for it yet.
-fn arrives(view: &StateView, wanted: &Desired) -> bool {
+fn is_incoming(view: &StateView, wanted: &Desired) -> bool {
     let owner = view.instances.get(&wanted.id).and_then(|present| present.placement.owner());
     owner.is_none_or(|(_, epoch)| epoch != wanted.epoch)
 }
 
 /// Whether a guest that starts here resumes with its memory state instead of booting.
-fn goes_on(view: &StateView, instance: &Instance, wanted: &Desired) -> bool {
-    arrives(view, wanted) || instance.spec.saved_memory().is_some() && wanted.run.memory != Memory::Forget
+fn resumes_from_memory(view: &StateView, instance: &Instance, wanted: &Desired) -> bool {
+    is_incoming(view, wanted) || instance.spec.saved_memory().is_some() && wanted.run.memory != Memory::Forget
 }
 
-/// Returns the ID for cloud-init, after drawing what is new with this start or change.
+/// Returns the instance ID for cloud-init, and updates the volatile keys that change with this start or update.
 fn identify(
     view: &StateView,
     config: &Config,
     wanted: &Desired,
     purpose: Purpose<'_>,
-    drawn: &mut Drawn<'_>,
+    volatile_changes: &mut VolatileChanges<'_>,
 ) -> String {
-    let instance = drawn.instance;
-    if arrives(view, wanted) {
+    let instance = volatile_changes.instance;
+    if is_incoming(view, wanted) {
         return keys::VOLATILE_CLOUD_INIT_INSTANCE_ID.text(&instance.spec.config).unwrap_or_default().to_owned();
     }
-    let boots = matches!(purpose, Purpose::Start) && !goes_on(view, instance, wanted);
+    let boots = matches!(purpose, Purpose::Start) && !resumes_from_memory(view, instance, wanted);
     if boots && keys::VOLATILE_LAST_STATE_READY.of(&instance.spec.config) {
-        drawn.set(keys::VOLATILE_LAST_STATE_READY.name(), "false".to_owned());
+        volatile_changes.set(keys::VOLATILE_LAST_STATE_READY.name(), "false".to_owned());
     }
-    cloud_init::identify(view, config, drawn)
+    cloud_init::identify(view, config, volatile_changes)
 }
 
-/// Fails with the first reason, unless the guest stays as it is.
-fn fail_for(missing: &[(String, StepError)], stays: bool) -> Result<(), StepError> {
+/// Fails with the first missing device's error, unless the running guest keeps its current devices.
+fn check_missing_devices(missing: &[(String, StepError)], keeps_running: bool) -> Result<(), StepError> {
     match missing.first() {
-        Some((_, error)) if !stays => Err(error.clone()),
+        Some((_, error)) if !keeps_running => Err(error.clone()),
         Some(_) | None => Ok(()),
     }
 }
 
 /// Values for one kind of guest only.
-enum Own {
+enum KindSettings {
     Container(container::Chosen),
     Vm(vm::Chosen),
 }
 
 /// Returns the vsock(7) address of a virtual machine. It is unique in the cluster, because moves keep it.
-fn vsock_id(view: &StateView, drawn: &mut Drawn<'_>) -> Result<u32, StepError> {
+fn vsock_id(view: &StateView, volatile_changes: &mut VolatileChanges<'_>) -> Result<u32, StepError> {
     const KEY: &str = keys::VOLATILE_VSOCK_ID.name();
-    let me = drawn.instance.id;
+    let me = volatile_changes.instance.id;
     let taken = |id: u32| {
         let text = id.to_string();
         view.instances.values().any(|other| other.id != me && other.spec.config.get(KEY) == Some(&text))
     };
     // IDs below 3 are the host and the loopback; the highest ID means any.
     let free = || std::iter::repeat_with(|| rand::rng().random_range(3..u32::MAX)).find(|id| !taken(*id));
-    let id = drawn.draw(KEY, || free().unwrap_or(3).to_string());
+    let id = volatile_changes.get_or_generate(KEY, || free().unwrap_or(3).to_string());
     id.parse().map_err(|_| StepError::Refused(format!("{KEY}: {id:?} is not a number")))
 }
 
@@ -206,10 +205,9 @@ pub(crate) async fn vm_disk(ctx: &Context, view: &StateView, instance: &Instance
     }
 }
 
-/// Gives an instance whose disk was replaced a new generation ID. A virtual machine then notices that its disk does not
-/// match what it remembers, and other members that their standby copies are of another disk. The request for a rebuild
-/// brings its own.
-pub(super) async fn went_back(ctx: &Context, wanted: &Desired) -> Result<(), StepError> {
+/// Gives an instance whose disk was replaced a new generation ID. A VM then detects that its disk was rolled back, and
+/// other members detect that their standby copies are obsolete. A rebuild request already includes a new ID.
+pub(super) async fn renew_generation_id(ctx: &Context, wanted: &Desired) -> Result<(), StepError> {
     record(ctx, wanted, BTreeMap::from([(GENERATION.to_owned(), Some(Uuid::new_v4().to_string()))])).await
 }
 
@@ -233,7 +231,7 @@ pub(super) async fn report_hardware(
     record(ctx, wanted, set).await
 }
 
-/// Records whether a VM that is about to be paused can be migrated in that state, so that plans know it.
+/// Records whether a VM that is about to be paused can be migrated while paused, for use in migration plans.
 pub(super) async fn report_paused_migration(
     ctx: &Context,
     view: &StateView,
@@ -250,7 +248,7 @@ pub(super) async fn report_paused_migration(
     record(ctx, wanted, set).await
 }
 
-/// Records drawn values with the instance, before anything is built from them.
+/// Records volatile keys with the instance. Call this before their values are used.
 pub(super) async fn record(
     ctx: &Context,
     wanted: &Desired,
@@ -309,7 +307,7 @@ fn limits(config: &Config, ctx: &Context, id: InstanceId) -> Result<Limits, Step
         memory: keys::LIMITS_MEMORY.of(config).map(|memory| memory.on_host(ctx.memory)),
         processes: keys::LIMITS_PROCESSES.of(config),
         hugepages: keys::LIMITS_HUGEPAGES.iter().filter_map(|key| Some((key.name(), key.of(config)?))).collect(),
-        // Those depend on where the disks are.
+        // Set later, because disk limits depend on the host devices behind the disks.
         disks: BTreeMap::new(),
     })
 }

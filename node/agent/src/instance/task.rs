@@ -21,19 +21,20 @@ use crate::volume::execute::defer_removals;
 use crate::volume::plan::VolumeStep;
 use crate::{Agent, Context, tasks};
 
-/// Looks after one instance until shutdown, or until nothing is left of it here.
+/// Reconciles one instance until shutdown, or until it no longer exists on this host.
 pub(crate) async fn run(agent: Arc<Agent>, id: InstanceId, notify: Arc<Notify>) {
     tasks::run(
         agent,
         |agent| &agent.tasks,
-        (id, notify),
-        |agent, id, patient| async move {
+        id,
+        notify,
+        |agent, id, may_retry| async move {
             if agent.migration.paused.contains(id) {
-                // It is woken after that. Until then, its guest may not follow.
+                // The task is woken when the pause ends. Until then, changes remain pending.
                 return Pass::Done;
             }
             let seen = agent.ctx.cluster.view().version;
-            let ended = pass(&agent, id, patient).await;
+            let ended = pass(&agent, id, may_retry).await;
             if matches!(ended, Pass::Done | Pass::Gone) {
                 agent.guests.done(id, seen);
             }
@@ -46,14 +47,14 @@ pub(crate) async fn run(agent: Arc<Agent>, id: InstanceId, notify: Arc<Notify>) 
     .await;
 }
 
-async fn pass(agent: &Arc<Agent>, id: InstanceId, patient: bool) -> Pass {
+async fn pass(agent: &Arc<Agent>, id: InstanceId, may_retry: bool) -> Pass {
     let ctx = &agent.ctx;
     if agent.pending_starts.contains(id) {
         return Pass::Done;
     }
     let view = ctx.cluster.view();
     if let Some(pool) = crate::background::unknown_shared_pool(ctx, &view, id).or_else(|| pool(&view, id, ctx.me)) {
-        agent.background.pool_is_open(ctx, pool).await;
+        agent.background.wait_for_pool(ctx, pool).await;
     }
     let view = ctx.cluster.view();
     let instance = view.instances.get(&id);
@@ -63,7 +64,7 @@ async fn pass(agent: &Arc<Agent>, id: InstanceId, patient: bool) -> Pass {
         return ended;
     }
     let wanted = instance.and_then(|i| desired::desired(&view, i, ctx.me, agent.restart_budget(id)));
-    let Some(mut wanted) = wanted.map(|wanted| agent.pending_starts.unless_over(wanted)) else {
+    let Some(mut wanted) = wanted.map(|wanted| agent.pending_starts.with_boot_status(wanted)) else {
         return orphan(agent, id).await;
     };
     defer_removals(ctx, &view, id.into(), &mut wanted.snapshots);
@@ -73,7 +74,7 @@ async fn pass(agent: &Arc<Agent>, id: InstanceId, patient: bool) -> Pass {
         return ended;
     }
     let settled = settled(&wanted);
-    let mut actual = match observed(ctx, &wanted, instance, patient).await {
+    let mut actual = match observed(ctx, &wanted, instance, may_retry).await {
         Ok(actual) => actual,
         Err(ended) => return ended,
     };
@@ -82,7 +83,9 @@ async fn pass(agent: &Arc<Agent>, id: InstanceId, patient: bool) -> Pass {
         return Pass::Done;
     }
     ctx.samples.guest(id, actual.guest.as_ref());
-    if let Some(instance) = instance.filter(|_| ctx.host_network) {
+    if let Some(instance) = instance
+        && ctx.host_network
+    {
         follow_network(ctx, &view, instance, actual.guest.as_mut()).await;
     }
     let runs = actual.guest.as_ref().is_some_and(|guest| guest.state != State::Stopped);
@@ -95,11 +98,11 @@ async fn pass(agent: &Arc<Agent>, id: InstanceId, patient: bool) -> Pass {
         }
     }
     if is_current {
-        // What is left to do, such as the removal of a snapshot, may take long or fail again and again.
+        // Do not make clients wait for the remaining steps: removing a snapshot may be slow or fail repeatedly.
         agent.guests.done(id, view.version);
     }
     if let Some(instance) = instance {
-        agent.root_sizes.follow(ctx, (&view, instance), (&wanted, &actual)).await;
+        agent.root_sizes.follow(ctx, &view, instance, &wanted, &actual).await;
     }
     let steps = plan::plan(&wanted, &actual);
     if steps.is_empty() {
@@ -108,7 +111,7 @@ async fn pass(agent: &Arc<Agent>, id: InstanceId, patient: bool) -> Pass {
     if settled && steps.contains(&Step::Host(HostStep::Start)) {
         agent.note_restart(id);
     }
-    work(agent, &view, &wanted, &actual, &steps, patient).await
+    work(agent, &view, &wanted, &actual, &steps, may_retry).await
 }
 
 /// Executes the steps of a pass.
@@ -118,7 +121,7 @@ async fn work(
     wanted: &Desired,
     actual: &Actual,
     steps: &[Step],
-    patient: bool,
+    may_retry: bool,
 ) -> Pass {
     let ctx = &agent.ctx;
     let id = wanted.id;
@@ -127,7 +130,7 @@ async fn work(
     // block all other instances.
     let asks_first = matches!(steps.first(), Some(Step::Host(HostStep::Stop(mode))) if !mode.force);
     let (ask, rest) = steps.split_at(usize::from(asks_first));
-    if let Err(stopped) = execute::all(agent, wanted, actual, ask, patient).await {
+    if let Err(stopped) = execute::all(agent, wanted, actual, ask, may_retry).await {
         return ended(stopped);
     }
     let _permit = match semaphore(agent, view.volume(id), steps) {
@@ -138,8 +141,8 @@ async fn work(
         // A newer request has arrived: the old plan might start or delete an instance that must stay as it is.
         return Pass::Again;
     }
-    let outcome = execute::all(agent, wanted, actual, rest, patient).await;
-    // Until the steps have been reported, the next pass finds the same end again.
+    let outcome = execute::all(agent, wanted, actual, rest, may_retry).await;
+    // Publish the event only after the report: until then, the next pass would detect the same stop again.
     if matches!(outcome, Ok(()) | Err(execute::Stopped::Reported))
         && let Some(instance) = view.instances.get(&id)
         && let Some(end) = end::of(view, ctx.me, instance, wanted, actual, steps)
@@ -156,14 +159,14 @@ async fn work(
     match outcome {
         Ok(()) => Pass::Again,
         Err(execute::Stopped::Unchanged) => free_space(agent, wanted, actual, steps, Pass::Done).await,
-        Err(execute::Stopped::Later(why)) if !why.passes() => {
+        Err(execute::Stopped::Later(why)) if !why.is_transient() => {
             free_space(agent, wanted, actual, steps, Pass::Later(why)).await
         }
         Err(stopped) => ended(stopped),
     }
 }
 
-/// Executes the removals that the `failed` steps would hold back for ever. If there are none, the pass ends as `otherwise`.
+/// Executes the removals that the `failed` steps would block forever. If there are none, returns `otherwise`.
 async fn free_space(agent: &Arc<Agent>, wanted: &Desired, actual: &Actual, failed: &[Step], otherwise: Pass) -> Pass {
     let mut pass = otherwise;
     for removal in plan::plan_removals(wanted, actual).iter().filter(|removal| !failed.starts_with(removal)) {
@@ -175,18 +178,18 @@ async fn free_space(agent: &Arc<Agent>, wanted: &Desired, actual: &Actual, faile
     pass
 }
 
-/// Returns what limits how many instances take such steps at once.
+/// Returns the semaphore that limits the concurrency of these steps, if any.
 fn semaphore<'a>(agent: &'a Agent, root: Option<Volume<'_>>, steps: &[Step]) -> Option<&'a Semaphore> {
     let is_long =
         |step: &Step| matches!(step, Step::Host(HostStep::Volume(VolumeStep::Create | VolumeStep::RunJob(_))));
     // A guest waits for its restore, which must not queue behind copies.
     let restores = root.and_then(Volume::job).as_ref().and_then(Job::restores).is_some();
     match steps.iter().any(is_long) && !restores {
-        // A sender outside takes any time, and must not keep others waiting.
+        // An external upload can take arbitrarily long, so it must not hold a permit.
         true if root.is_some_and(Volume::awaits_content) => None,
-        true => Some(&agent.making),
-        false if steps.contains(&Step::Host(HostStep::Prepare)) => Some(&agent.reconfiguring),
-        false => Some(&agent.working),
+        true => Some(&agent.creation_permits),
+        false if steps.contains(&Step::Host(HostStep::Prepare)) => Some(&agent.update_permits),
+        false => Some(&agent.step_permits),
     }
 }
 
@@ -202,21 +205,26 @@ async fn under_lease(agent: &Agent, view: &StateView, instance: &Instance, wante
 /// Runs a pass for an instance that is being moved. Returns `None` if its guest still runs here, or if it is not moved.
 async fn moving(agent: &Arc<Agent>, view: &StateView, instance: &Instance) -> Option<Pass> {
     let ctx = &agent.ctx;
-    let on_its_way = instance.placement.moving()?;
-    match on_its_way.to == Some(ctx.me) {
-        true => Some(target::pass(&agent.for_migration(), view, instance, on_its_way).await),
-        false if on_its_way.from == ctx.me && instance.placement.is_tended() => None,
-        false if on_its_way.from == ctx.me => Some(source::pass(&agent.migration, view, instance, on_its_way).await),
-        // Any other member removes what is left of an earlier stay.
+    let active_move = instance.placement.moving()?;
+    match active_move.to == Some(ctx.me) {
+        true => Some(target::pass(&agent.for_migration(), view, instance, active_move).await),
+        false if active_move.from == ctx.me && instance.placement.is_supervised() => None,
+        false if active_move.from == ctx.me => Some(source::pass(&agent.migration, view, instance, active_move).await),
+        // Any other member removes the leftovers of an earlier placement.
         false => Some(orphan(agent, instance.id).await),
     }
 }
 
 /// Observes an instance placed on this member. An error ends the pass.
-async fn observed(ctx: &Context, wanted: &Desired, instance: Option<&Instance>, patient: bool) -> Result<Actual, Pass> {
+async fn observed(
+    ctx: &Context,
+    wanted: &Desired,
+    instance: Option<&Instance>,
+    may_retry: bool,
+) -> Result<Actual, Pass> {
     let why = match observe::actual(ctx, wanted.id, instance).await {
         Ok(actual) => return Ok(actual),
-        Err(why) if patient => return Err(Pass::Later(why)),
+        Err(why) if may_retry => return Err(Pass::Later(why)),
         Err(why) => why,
     };
     match instance {
@@ -235,8 +243,8 @@ async fn observed(ctx: &Context, wanted: &Desired, instance: Option<&Instance>, 
     }
 }
 
-/// Repairs the host's networking for an instance. A `guest` that runs without its proxies in the firewall is missing
-/// part of its configuration: the step that completes it also reports whether that is possible.
+/// Repairs the host's networking for an instance. If the NAT proxies of a running `guest` are missing, resets its
+/// generation, so that the planner reapplies the configuration and reports any failure.
 async fn follow_network(ctx: &Context, view: &StateView, instance: &Instance, guest: Option<&mut GuestStatus>) {
     if ctx.networks.unknown_guests.check(ctx).await.is_err() {
         return;
@@ -246,8 +254,8 @@ async fn follow_network(ctx: &Context, view: &StateView, instance: &Instance, gu
     {
         tracing::warn!(instance = %instance.id, why, "the guest cannot use its networks as configured");
     }
-    let held = ctx.networks.hold(ctx, view, instance).await;
-    if let Err(why) = held.and(ctx.networks.guard(ctx, view, instance).await) {
+    let held = ctx.networks.apply_interface_rules(ctx, view, instance).await;
+    if let Err(why) = held.and(ctx.networks.apply_acls(ctx, view, instance).await) {
         tracing::warn!(instance = %instance.id, why, "cannot apply its interface limits and filters; trying again");
     }
     let proxies = &ctx.networks.proxies;
@@ -266,8 +274,8 @@ async fn follow_network(ctx: &Context, view: &StateView, instance: &Instance, gu
 fn pool(view: &StateView, id: InstanceId, me: NodeId) -> Option<&Pool> {
     let instance = view.instances.get(&id)?;
     let name = match instance.placement.moving() {
-        Some(on_its_way) if on_its_way.to == Some(me) => {
-            view.root_pool(&on_its_way.plan.project, &on_its_way.plan.spec)
+        Some(active_move) if active_move.to == Some(me) => {
+            view.root_pool(&active_move.plan.project, &active_move.plan.spec)
         }
         Some(_) | None => view.root_pool(&instance.project, &instance.spec),
     };
@@ -311,7 +319,7 @@ async fn orphan(agent: &Arc<Agent>, id: InstanceId) -> Pass {
     if fresh.instances.get(&id).is_some_and(|instance| instance.placement.concerns(ctx.me)) {
         return Pass::Again;
     }
-    // Its owner was forcibly removed meanwhile, for example: then this may be the last copy.
+    // The answer can differ now, for example after a forced removal of the owner: this may be the last copy.
     if stays(&fresh) {
         ctx.samples.forget(id);
         return Pass::Gone;
@@ -338,7 +346,7 @@ async fn is_gone(ctx: &Context, view: &ClusterState, id: InstanceId) -> bool {
     let Some((_, pool)) = view.leftovers.get(&id).filter(|(node, _)| *node == ctx.me) else { return false };
     match ctx.pools.get(pool) {
         Ok(store) => matches!(store.volumes.find(id.into()).await, Ok(None)),
-        // It was deleted, too.
+        // A deleted pool holds no disk.
         Err(_) => !view.pools.contains_key(pool),
     }
 }

@@ -5,7 +5,7 @@
 //!        |                                      later: start; after a rename: rename, start
 //!        '--> template + instance --render--> file in the guest, written as its root user
 //! ```
-//! With `volatile.apply_template`, a client asks once for those of another event, too.
+//! With `volatile.apply_template`, a client requests the templates of another trigger once.
 //!
 //! A file in the volume's own directory identifies a first start: it holds the ID of the instance that last completed
 //! its first start on this volume. It is written last, so that interrupted rendering is repeated.
@@ -64,7 +64,7 @@ pub(super) async fn render(
     }
     let first_of = image.first_start(instance.id).await.map_err(|e| e.to_string())?;
     let name = instance.name.to_string();
-    let named = image.note(instance.id, NAMED).await.map_err(|e| e.to_string())?;
+    let named = image.note(instance.id, LAST_NAME).await.map_err(|e| e.to_string())?;
     let event = match first_of {
         None => "create",
         Some(id) if id != instance.id => "copy",
@@ -87,19 +87,19 @@ pub(super) async fn render(
         }
         let source = image.template(instance.id, &template.template).await.map_err(|e| failed(e.to_string()))?;
         let source = String::from_utf8(source).map_err(|_| failed("is not UTF-8".into()))?;
-        let subject = Subject { view, instance, template, path, trigger };
-        let made = subject.rendered(&source).map_err(failed)?;
+        let subject = TemplateInput { view, instance, template, path, trigger };
+        let output = subject.rendered(&source).map_err(failed)?;
         match instance.spec.kind {
             Kind::Container => {
                 // Only the files of `start` are rendered again after a power failure.
                 let needs_sync = *trigger != "start" || template.create_only;
-                match write(&files, guest, Path::new(path), made.clone(), needs_sync).await {
+                match write(&files, guest, Path::new(path), output.clone(), needs_sync).await {
                     Ok(()) => {}
-                    // Its user has made it immutable, and wants it to outlast restarts.
+                    // The user has made the file immutable to keep it across restarts.
                     Err(FileError::Permission) if *trigger == "start" => {}
                     // A copy or a renamed container would otherwise run with the identity of another.
                     Err(FileError::Permission) => {
-                        if !has_content(&files, guest, Path::new(path), &made).await {
+                        if !has_content(&files, guest, Path::new(path), &output).await {
                             return Err(failed(format!(
                                 "the file is immutable: to keep it, remove its template with `basalt config metadata \
                                  edit {name}`"
@@ -109,7 +109,7 @@ pub(super) async fn render(
                     Err(error) => return Err(failed(error.to_string())),
                 }
             }
-            Kind::VirtualMachine => drop(offered.insert(template.template.clone(), made)),
+            Kind::VirtualMachine => drop(offered.insert(template.template.clone(), output)),
         }
     }
     if instance.spec.kind == Kind::VirtualMachine {
@@ -117,7 +117,7 @@ pub(super) async fn render(
     }
     let is_noted = first_of == Some(instance.id) && named.as_deref() == Some(name.as_bytes());
     match instance.spec.kind {
-        // As for most starts.
+        // The usual case: the notes are already up to date.
         Kind::Container if is_noted => {
             forget_request(ctx, instance).await;
             Ok(())
@@ -128,16 +128,13 @@ pub(super) async fn render(
     }
 }
 
-/// Records that the files of this start are in the guest: other files are due at the next start.
-///
-/// # Errors
-/// Fails if the notes cannot be read or written.
+/// Records that this start's files were delivered, so that the next start does not count as a creation, copy or rename.
 pub(super) async fn delivered(ctx: &Context, instance: &Instance) -> Result<(), String> {
     let image = NodeMetadata { cluster: ctx.cluster.clone(), pools: ctx.pools.clone(), opened: None };
     let id = instance.id;
     let name = instance.name.to_string().into_bytes();
-    if image.note(id, NAMED).await.map_err(|e| e.to_string())?.as_ref() != Some(&name) {
-        image.set_note(id, NAMED, name).await.map_err(|e| e.to_string())?;
+    if image.note(id, LAST_NAME).await.map_err(|e| e.to_string())?.as_ref() != Some(&name) {
+        image.set_note(id, LAST_NAME, name).await.map_err(|e| e.to_string())?;
     }
     if image.first_start(id).await.map_err(|e| e.to_string())? != Some(id) {
         image.set_first_start(id).await.map_err(|e| e.to_string())?;
@@ -146,11 +143,13 @@ pub(super) async fn delivered(ctx: &Context, instance: &Instance) -> Result<(), 
     Ok(())
 }
 
-/// Removes the request of a client for this start.
+/// Clears `volatile.apply_template`.
 async fn forget_request(ctx: &Context, instance: &Instance) {
     let key = keys::instance::VOLATILE_APPLY_TEMPLATE.name();
-    let asked = instance.spec.config.contains_key(key);
-    let Some((_, epoch)) = instance.placement.owner().filter(|_| asked) else { return };
+    if !instance.spec.config.contains_key(key) {
+        return;
+    }
+    let Some((_, epoch)) = instance.placement.owner() else { return };
     let set = BTreeMap::from([(key.to_owned(), None)]);
     let command = InstanceCommand::SetVolatile { id: instance.id, epoch, set };
     if let Err(error) = ctx.cluster.propose(Command::Instance(command)).await {
@@ -159,7 +158,7 @@ async fn forget_request(ctx: &Context, instance: &Instance) {
 }
 
 /// Input of one template.
-struct Subject<'a> {
+struct TemplateInput<'a> {
     view: &'a StateView,
     instance: &'a Instance,
     template: &'a ImageTemplate,
@@ -167,7 +166,7 @@ struct Subject<'a> {
     trigger: &'a str,
 }
 
-impl Subject<'_> {
+impl TemplateInput<'_> {
     fn rendered(&self, source: &str) -> Result<Vec<u8>, String> {
         let instance = self.instance;
         let view = self.view;
@@ -204,9 +203,9 @@ impl Subject<'_> {
             properties => self.template.properties.clone(),
         };
         let template = environment.template_from_str(&source).map_err(|error| chain(&error))?;
-        let mut made = Bounded(Vec::new());
-        template.render_captured_to(context, &mut made).map_err(|error| chain(&error))?;
-        Ok(made.0)
+        let mut output = BoundedBuffer(Vec::new());
+        template.render_captured_to(context, &mut output).map_err(|error| chain(&error))?;
+        Ok(output.0)
     }
 }
 
@@ -215,9 +214,9 @@ fn chain(error: &minijinja::Error) -> String {
 }
 
 /// Buffer that accepts no more than the maximum size of a template.
-struct Bounded(Vec<u8>);
+struct BoundedBuffer(Vec<u8>);
 
-impl Write for Bounded {
+impl Write for BoundedBuffer {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         if self.0.len() + bytes.len() <= MAX_TEMPLATE {
             self.0.extend_from_slice(bytes);
@@ -281,7 +280,7 @@ impl NodeMetadata {
 
 const FIRST_START: &str = "templated";
 /// Name of the instance at its last start.
-const NAMED: &str = "named";
+const LAST_NAME: &str = "named";
 
 /// Returns the directory with the files for a virtual machine's agent, next to its `state` directory.
 pub(super) fn directory(state: &Path) -> PathBuf {

@@ -32,7 +32,7 @@ impl<'a> Policies<'a> {
         Policies { state, network, resolved: Vec::new() }
     }
 
-    /// Continues with what an earlier value has resolved for the same network, ACLs and address sets.
+    /// Reuses the policies that were resolved earlier for the same network, ACLs and address sets.
     pub(super) fn reusing(self, resolved: Vec<Resolved>) -> Self {
         Policies { resolved, ..self }
     }
@@ -46,7 +46,7 @@ impl<'a> Policies<'a> {
         self.of(&Logical::default())
     }
 
-    /// Returns the policies of those of these interfaces that are on the network, and have one.
+    /// Returns the policy of each of `interfaces` that is on this network and has one.
     pub(super) fn of_interfaces(&mut self, interfaces: &[Interface<'_>]) -> Vec<NicAcl> {
         let mut all = Vec::new();
         for interface in interfaces {
@@ -80,7 +80,7 @@ impl<'a> Policies<'a> {
 /// defaults take precedence.
 fn of_nic(state: &ClusterState, network: &Network, own: &Logical) -> Option<AclPolicy> {
     let (mut names, of_network) = network.acls();
-    let of_nic = own.acls.iter().map(|name| network.beside(name.clone()));
+    let of_nic = own.acls.iter().map(|name| network.in_same_project(name.clone()));
     names.extend(of_nic.filter(|id| !network.acls().0.contains(id)));
     let defaults = Defaults {
         ingress: own.defaults.ingress.or(of_network.ingress),
@@ -124,7 +124,8 @@ fn rules(state: &ClusterState, acl: &Acl) -> impl Iterator<Item = AclRule> + use
     ingress.into_iter().chain(each(Direction::Egress, "egress", &acl.egress))
 }
 
-/// Returns all forwards of the network, without the ports that the cluster uses: it may have begun to use them later.
+/// Returns all forwards of the network, without the ports that the cluster uses, which may have changed since a forward
+/// was created.
 pub(crate) fn forwards(state: &ClusterState, network: &Network) -> Vec<Forward> {
     let mut all = Vec::new();
     for forward in network.forwards.values() {
@@ -139,8 +140,8 @@ pub(crate) fn forwards(state: &ClusterState, network: &Network) -> Vec<Forward> 
     all
 }
 
-/// Returns forwards from ports of an address: each with its transport, and the address and port to which it leads.
-/// Consecutive ports with the same target are merged.
+/// Builds the forwards of address `from`. Each entry of `mapped` is (transport, listen port, target address, target
+/// port). Consecutive ports with the same target are merged.
 pub(super) fn runs(from: IpAddr, mut mapped: Vec<(Transport, u16, IpAddr, u16)>) -> Vec<Forward> {
     mapped.sort_unstable();
     let mut runs: Vec<Forward> = Vec::new();

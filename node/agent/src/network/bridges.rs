@@ -33,15 +33,17 @@ use spec::wanted;
 pub struct Networks {
     pub(super) host: Arc<Host>,
     /// Spec that each bridge was last built from, and the error if guests cannot use it.
-    made: Mutex<BTreeMap<NetworkName, (BridgeSpec, Option<String>)>>,
-    /// Locked from reading the state until a bridge matches it: an older state would end the leases of newer guests.
+    applied_specs: Mutex<BTreeMap<NetworkName, (BridgeSpec, Option<String>)>>,
+    /// Held from reading the state until a bridge matches it: an older state would remove the DHCP leases of newer
+    /// guests.
     lock: tokio::sync::Mutex<()>,
-    /// What the bridges that span the cluster know of its guests. Locked during a pass, so that no bridge is updated
+    /// Locations of the guests on bridges that span the cluster. Locked during a pass, so that no bridge is updated
     /// after it was removed.
-    known: tokio::sync::Mutex<follow::Known>,
+    known: tokio::sync::Mutex<follow::GuestLocations>,
     /// Locked while the rules are applied, so that the latest ones win.
-    held: tokio::sync::Mutex<InterfaceRules>,
-    /// The instances that may have such rules on the host; `None` before the first load. The others wait for no load.
+    interface_rules: tokio::sync::Mutex<InterfaceRules>,
+    /// Instances that may have interface rules on the host; `None` before the first load. Other instances need not wait
+    /// for a load.
     with_rules: Mutex<Option<BTreeSet<InstanceId>>>,
     acls: acls::Acls,
     forwards: tokio::sync::Mutex<forwards::Applied>,
@@ -64,7 +66,7 @@ struct InterfaceRules {
 }
 
 impl InterfaceRules {
-    /// Takes the rules of all instances here from the latest state.
+    /// Rebuilds the rules of all local instances from the latest state.
     fn read_all(&mut self, ctx: &Context) {
         let view = ctx.cluster.view();
         self.version = view.version;
@@ -75,17 +77,17 @@ impl InterfaceRules {
 }
 
 impl Networks {
-    /// Creates the value; no bridge is made yet.
+    /// Does not create any bridge yet.
     pub fn new(host: Arc<Host>) -> Self {
         Networks {
             proxies: Translations::new(Arc::clone(&host)),
             enforcement: tokio::sync::Mutex::new(confine::Enforcement::new(Arc::clone(&host))),
             upkeep: confine::Upkeep::new(&host),
             host,
-            made: Mutex::default(),
+            applied_specs: Mutex::default(),
             lock: tokio::sync::Mutex::default(),
             known: tokio::sync::Mutex::default(),
-            held: tokio::sync::Mutex::default(),
+            interface_rules: tokio::sync::Mutex::default(),
             with_rules: Mutex::default(),
             acls: acls::Acls::default(),
             forwards: tokio::sync::Mutex::default(),
@@ -116,15 +118,15 @@ impl Networks {
         self.host.check_dnsmasq(&spec).await.map_err(|error| basalt_runtime::chain(&error))
     }
 
-    fn made(&self) -> std::sync::MutexGuard<'_, BTreeMap<NetworkName, (BridgeSpec, Option<String>)>> {
-        self.made.lock().unwrap_or_else(std::sync::PoisonError::into_inner)
+    fn applied_specs(&self) -> std::sync::MutexGuard<'_, BTreeMap<NetworkName, (BridgeSpec, Option<String>)>> {
+        self.applied_specs.lock().unwrap_or_else(std::sync::PoisonError::into_inner)
     }
 
     /// Creates or updates the defined bridges, and removes those that are no longer defined. Returns the networks that
     /// cannot be set up, each with the reason.
     pub(crate) async fn pass(&self, ctx: &Context, view: &StateView) -> BTreeMap<NetworkName, String> {
         let mut known = self.known.lock().await;
-        // First, as a renamed or replaced bridge may have the same addresses.
+        // Remove undefined bridges first, as a renamed or replaced bridge may have the same addresses.
         self.remove_strays(ctx, view).await;
         let mut errors = BTreeMap::new();
         for network in defined_bridges(view) {
@@ -140,7 +142,7 @@ impl Networks {
         self.follow_guests(ctx, &mut known).await;
         drop(known);
         self.reconnect(ctx, view).await;
-        self.hold_all(ctx).await;
+        self.apply_all_interface_rules(ctx).await;
         self.proxies.pass(view, ctx.me).await;
         self.remove_leaked_ports(ctx).await;
         errors
@@ -164,15 +166,15 @@ impl Networks {
             }
             let name = &network.name;
             let wanted = wanted(network, view, ctx.me)?;
-            let done = self.made().get(name).is_some_and(|(made, error)| *made == wanted && error.is_none());
+            let done = self.applied_specs().get(name).is_some_and(|(made, error)| *made == wanted && error.is_none());
             if !done
                 && let Err(error) = self.update(ctx, view, network).await
-                && !self.works(name)
+                && !self.is_usable(name)
             {
                 return Err(format!("network {name} is not available on this member: {error}"));
             }
         }
-        self.guard(ctx, view, instance).await
+        self.apply_acls(ctx, view, instance).await
     }
 
     /// Makes sure that an interface of this host for a VLAN exists.
@@ -182,35 +184,36 @@ impl Networks {
     }
 
     /// Whether guests can use a bridge, even if it is not quite as configured.
-    fn works(&self, network: &NetworkName) -> bool {
-        self.made().get(network).is_some_and(|(_, error)| error.is_none())
+    fn is_usable(&self, network: &NetworkName) -> bool {
+        self.applied_specs().get(network).is_some_and(|(_, error)| error.is_none())
     }
 
-    /// Brings all of a bridge to the latest state.
+    /// Fully reconciles a bridge with the latest state.
     async fn ensure(&self, ctx: &Context, network: &Network) -> Result<(), String> {
         let has_acls = self.acls.applied().contains_key(&network.name);
         if !has_acls {
-            // No guest may be on the bridge before its ACLs are. A failure is logged, and keeps the guests that need
-            // them from starting.
+            // Load the ACLs before any guest can join the bridge. A failure is logged, and keeps the guests that need
+            // the ACLs from starting.
             let _ = self.ensure_acls(ctx, network).await;
         }
         let _guard = self.lock.lock().await;
         let wanted = latest(ctx, network)?;
         let done = self.host.ensure_bridge(&wanted).await;
-        self.note(network, wanted, done)
+        self.record_result(network, wanted, done)
     }
 
-    /// Brings a bridge to the latest state. Every new instance adds a lease, and must not wait for the rest to be
-    /// checked: that is done only if something else differs.
+    /// Updates a bridge to the latest state. If only its static leases differ, as for every new instance, skips the
+    /// slow full reconciliation.
     async fn update(&self, ctx: &Context, view: &StateView, network: &Network) -> Result<(), String> {
         let lock = self.lock.lock().await;
         let wanted = latest(ctx, network)?;
-        let made = self.made().get(&network.name).filter(|(_, error)| error.is_none()).map(|(made, _)| made.clone());
+        let made =
+            self.applied_specs().get(&network.name).filter(|(_, error)| error.is_none()).map(|(made, _)| made.clone());
         if made.is_some_and(|made| with_leases_of(&made, &wanted) == wanted) {
             match self.host.ensure_leases(&wanted).await {
                 // Another program has removed the bridge.
                 Err(basalt_net::Error::NotFound { .. }) => {}
-                done => return self.note(network, wanted, done),
+                done => return self.record_result(network, wanted, done),
             }
         }
         drop(lock);
@@ -219,72 +222,86 @@ impl Networks {
         done
     }
 
-    fn note(&self, network: &Network, wanted: BridgeSpec, done: Result<(), basalt_net::Error>) -> Result<(), String> {
-        let works = matches!(done, Ok(()) | Err(basalt_net::Error::Partial { .. }));
+    fn record_result(
+        &self,
+        network: &Network,
+        wanted: BridgeSpec,
+        done: Result<(), basalt_net::Error>,
+    ) -> Result<(), String> {
+        let is_usable = matches!(done, Ok(()) | Err(basalt_net::Error::Partial { .. }));
         let done = done.map_err(|e| basalt_runtime::chain(&e));
         if let Err(error) = &done {
             tracing::warn!(network = %network.name, %error, "cannot create or update the network; trying again");
         }
-        self.made().insert(network.name.clone(), (wanted, done.clone().err().filter(|_| !works)));
+        let error = if is_usable { None } else { done.clone().err() };
+        self.applied_specs().insert(network.name.clone(), (wanted, error));
         done
     }
 
     /// Applies the rate limits and filters of all interfaces of the instances here.
-    async fn hold_all(&self, ctx: &Context) {
-        let mut held = self.held.lock().await;
-        held.read_all(ctx);
-        if let Err(why) = self.put_applied(&mut held).await {
+    async fn apply_all_interface_rules(&self, ctx: &Context) {
+        let mut interface_rules = self.interface_rules.lock().await;
+        interface_rules.read_all(ctx);
+        if let Err(why) = self.load_rules(&mut interface_rules).await {
             tracing::warn!(why, "cannot apply interface limits and filters; trying again");
         }
     }
 
     /// Applies the rate limits and filters of one instance placed here, unless they are already in effect.
-    pub(crate) async fn hold(&self, ctx: &Context, view: &StateView, instance: &Instance) -> Result<(), String> {
+    pub(crate) async fn apply_interface_rules(
+        &self,
+        ctx: &Context,
+        view: &StateView,
+        instance: &Instance,
+    ) -> Result<(), String> {
         let rules = filter::of(view, instance);
         if rules.is_empty() && self.with_rules().as_ref().is_some_and(|ids| !ids.contains(&instance.id)) {
             return Ok(());
         }
-        let mut held = self.held.lock().await;
-        if held.version == Version::default() {
+        let mut interface_rules = self.interface_rules.lock().await;
+        if interface_rules.version == Version::default() {
             // A recovery or an incoming migration can come before the first pass. Loading only these rules would remove
             // those of the other guests.
-            held.read_all(ctx);
+            interface_rules.read_all(ctx);
         }
-        let same = held.rules.get(&instance.id).map(Vec::as_slice).unwrap_or_default() == rules;
-        if held.applied && same {
+        let same = interface_rules.rules.get(&instance.id).map(Vec::as_slice).unwrap_or_default() == rules;
+        if interface_rules.applied && same {
             return Ok(());
         }
-        // The change of a running guest often comes from a profile or a project. One load then serves all their guests.
+        // A change to a running guest often comes from a profile or project, so load the rules of all local guests at
+        // once.
         if instance.runs()
-            && view.version >= held.version
+            && view.version >= interface_rules.version
             && let Some((me, _)) = instance.placement.owner()
         {
-            held.rules.extend(view.living_on(me).map(|other| (other.id, filter::of(view, other))));
+            interface_rules
+                .rules
+                .extend(view.undeleted_instances_on(me).map(|other| (other.id, filter::of(view, other))));
         }
-        held.version = held.version.max(view.version);
-        held.rules.insert(instance.id, rules);
-        held.rules.retain(|_, rules| !rules.is_empty());
-        self.put_applied(&mut held).await
+        interface_rules.version = interface_rules.version.max(view.version);
+        interface_rules.rules.insert(instance.id, rules);
+        interface_rules.rules.retain(|_, rules| !rules.is_empty());
+        self.load_rules(&mut interface_rules).await
     }
 
     /// Removes the rules of an instance that is gone from here.
     pub(crate) async fn release(&self, id: InstanceId) -> Result<(), String> {
-        let mut held = self.held.lock().await;
-        match held.rules.remove(&id) {
-            Some(_) => self.put_applied(&mut held).await,
+        let mut interface_rules = self.interface_rules.lock().await;
+        match interface_rules.rules.remove(&id) {
+            Some(_) => self.load_rules(&mut interface_rules).await,
             None => Ok(()),
         }
     }
 
-    async fn put_applied(&self, held: &mut InterfaceRules) -> Result<(), String> {
-        let all: Vec<PortRules> = held.rules.values().flatten().cloned().collect();
+    async fn load_rules(&self, interface_rules: &mut InterfaceRules) -> Result<(), String> {
+        let all: Vec<PortRules> = interface_rules.rules.values().flatten().cloned().collect();
         if let Some(ids) = self.with_rules().as_mut() {
-            ids.extend(held.rules.keys());
+            ids.extend(interface_rules.rules.keys());
         }
-        held.applied = false;
+        interface_rules.applied = false;
         self.host.ensure_ports(&all).await.map_err(|e| basalt_runtime::chain(&e))?;
-        held.applied = true;
-        *self.with_rules() = Some(held.rules.keys().copied().collect());
+        interface_rules.applied = true;
+        *self.with_rules() = Some(interface_rules.rules.keys().copied().collect());
         Ok(())
     }
 
@@ -304,7 +321,7 @@ impl Networks {
         for name in strays.into_iter().filter(|name| !defined(&fresh, name)) {
             match self.host.remove_bridge(&name).await {
                 Ok(()) => {
-                    self.made().retain(|network, _| network.as_str() != name.as_str());
+                    self.applied_specs().retain(|network, _| network.as_str() != name.as_str());
                     self.acls.applied().retain(|network, _| network.as_str() != name.as_str());
                     self.owners.lock().unwrap_or_else(std::sync::PoisonError::into_inner).remove(&name);
                 }

@@ -19,31 +19,31 @@ pub(crate) fn of(state: &ClusterState, instance: &Instance) -> Vec<PortRules> {
 
 /// Network and addresses of an interface. Its own addresses are the fixed or assigned ones, and the one derived from
 /// its MAC address.
-struct Place<'a> {
+struct Addressing<'a> {
     network: Option<&'a Network>,
     mac: Option<Mac>,
     own: (Vec<Ipv4Addr>, Vec<Ipv6Addr>),
 }
 
-fn place<'a>(state: &'a ClusterState, instance: &Instance, name: &str, nic: &Nic) -> Option<Place<'a>> {
+fn addressing<'a>(state: &'a ClusterState, instance: &Instance, name: &str, nic: &Nic) -> Option<Addressing<'a>> {
     let network = state.network_on(&instance.project, nic);
     if network.is_some_and(|network| network.kind != NetworkKind::Bridge) {
         return None;
     }
     let mac = instance.spec.mac(name, nic.mac);
-    let derived = || eui64(network.and_then(Network::subnet6).filter(|_| !nic.filter.no_ipv6)?, mac?);
+    let derived = || if nic.filter.no_ipv6 { None } else { eui64(network.and_then(Network::subnet6)?, mac?) };
     let assigned = state.addresses.get(&(instance.id, name.to_owned())).and_then(|held| held.ipv4);
     let own = (assigned.or(nic.ipv4).into_iter().collect(), nic.ipv6.into_iter().chain(derived()).collect());
-    Some(Place { network, mac, own })
+    Some(Addressing { network, mac, own })
 }
 
 fn port(state: &ClusterState, instance: &Instance, name: &str, device: &Nic) -> Option<PortRules> {
     let Nic { filter, logical, .. } = device;
     let rates = state.enforced_rates(&instance.project, device.rates);
-    let Place { network, mac, own: (ipv4, ipv6) } = place(state, instance, name, device)?;
+    let Addressing { network, mac, own: (ipv4, ipv6) } = addressing(state, instance, name, device)?;
     let guarded = logical.is_guarded();
     let filtered = filter.mac == Some(true) || filter.ipv4 || filter.ipv6 || guarded;
-    // ACLs need addresses only for what the host routes. On a LAN, the guest gets its addresses from others.
+    // ACLs need address filters only for routed traffic. On a LAN, the guest gets its addresses from other servers.
     let is_addressed = network.is_some_and(|network| network.subnets().next().is_some());
     let guarded = guarded && (is_addressed || device.addresses().next().is_some());
     // Confinement filters the same addresses with sets, whose cost does not grow with the number of guests.
@@ -74,7 +74,7 @@ pub(super) struct Interface<'a> {
     /// Its end on the host.
     pub(super) port: IfName,
     pub(super) mac: HwAddr,
-    /// Without those that a member's DHCP server chooses.
+    /// Excludes addresses that a member's DHCP server chooses.
     pub(super) addresses: Vec<IpAddr>,
     pub(super) logical: Logical,
     /// Whether its instance has a proxy with `nat=true`.
@@ -87,7 +87,7 @@ pub(super) fn interfaces<'a>(state: &'a ClusterState, instance: &Instance) -> Ve
     let has_nat_proxy = devices.iter().any(|(_, device)| matches!(device, Device::Proxy(proxy) if proxy.nat));
     let interface = |(name, device): &(String, Device)| {
         let device = device.nic()?;
-        let Place { network, mac, own: (ipv4, ipv6) } = place(state, instance, name, device)?;
+        let Addressing { network, mac, own: (ipv4, ipv6) } = addressing(state, instance, name, device)?;
         Some(Interface {
             network: network?,
             port: IfName::new(nic::host_interface(instance.id, name)).ok()?,

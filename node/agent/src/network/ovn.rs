@@ -48,16 +48,16 @@ use crate::device::nic;
 use crate::network::ovn::config::Ovn;
 
 /// How long a start waits for the leader to choose the addresses, which it does as soon as it sees the interface.
-const CHOSEN: Duration = Duration::from_secs(10);
-/// How long the start then waits for the network to know the port. The guest already runs by then, and keeps trying.
-const UP: Duration = Duration::from_secs(10);
+const ADDRESS_TIMEOUT: Duration = Duration::from_secs(10);
+/// How long a start then waits for the port to come up. The guest already runs by then, and keeps trying.
+const PORT_UP_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long a pass waits for the switch's first answer if there are networks that need it. Responses to changes of
 /// bridges wait for the end of the pass.
 const TIMEOUT: Duration = Duration::from_secs(2);
 /// Key from which ovn-controller reads the datapath type.
 const DATAPATH: &str = "ovn-bridge-datapath-type";
 /// Overhead of Geneve per packet, in bytes, over IPv4 and over IPv6.
-const GENEVE: (u32, u32) = (58, 78);
+const GENEVE_OVERHEAD: (u32, u32) = (58, 78);
 
 /// Switch of this host, as far as we may change it.
 #[derive(Debug)]
@@ -72,7 +72,7 @@ pub struct Overlay {
 }
 
 impl Overlay {
-    /// Creates the value; nothing is done before [`Overlay::run`] or a pass of the agent.
+    /// Does nothing until [`Overlay::run`] or a pass of the agent.
     pub fn new(switch: Switch, options: Ovn, host: Arc<Host>, runner: Arc<dyn CommandRunner>) -> Self {
         let chassis = watch::Sender::new(None);
         let fault = watch::Sender::new(None);
@@ -86,26 +86,26 @@ impl Overlay {
 
     /// Binds the ports of an instance that is about to start, once their addresses are chosen.
     pub(crate) async fn ready_for(&self, cluster: &dyn Cluster, instance: &Instance) -> Result<(), String> {
-        let view = chosen(cluster, instance.id).await;
+        let view = wait_for_addresses(cluster, instance.id).await;
         let Some(instance) = view.instances.get(&instance.id) else { return Ok(()) };
         self.bind(&view, instance).await
     }
 
     /// Binds the ports of an instance whose guest is about to be made here.
     pub(crate) async fn bind(&self, view: &ClusterState, instance: &Instance) -> Result<(), String> {
-        if let Some(shortfall) = self.shortfall(view, instance).await {
-            return Err(shortfall);
+        if let Some(unmet_requirement) = self.unmet_requirement(view, instance).await {
+            return Err(unmet_requirement);
         }
         self.follow(view, Some(instance), instance.id, true).await
     }
 
     /// Returns the reason why a start of this instance would fail, if there is one.
-    async fn shortfall(&self, view: &ClusterState, instance: &Instance) -> Option<String> {
+    async fn unmet_requirement(&self, view: &ClusterState, instance: &Instance) -> Option<String> {
         if port::of(view, instance).is_empty() {
             return None;
         }
-        let there = fs::exists("/sbin/ethtool");
-        (self.plain().await && !there)
+        let has_ethtool = fs::exists("/sbin/ethtool");
+        (self.uses_userspace_datapath().await && !has_ethtool)
             .then(|| "the switch's userspace datapath needs /sbin/ethtool: apt-get install ethtool".into())
     }
 
@@ -117,13 +117,14 @@ impl Overlay {
         id: InstanceId,
         runs: bool,
     ) -> Result<(), String> {
-        let wanted: BTreeMap<String, String> = match instance.filter(|_| runs) {
-            Some(instance) => {
+        let wanted: BTreeMap<String, String> = match instance {
+            Some(instance) if runs => {
                 port::of(view, instance).iter().map(|p| (nic::host_interface(id, &p.device), p.name())).collect()
             }
-            None => BTreeMap::new(),
+            Some(_) | None => BTreeMap::new(),
         };
-        // A switch that has never answered must not hold up the instances of bridges. Later answers come from memory.
+        // A switch that has never answered must not delay instances on bridges. After its first answer, facts are
+        // cached.
         if wanted.is_empty() && timeout_at(self.created + TIMEOUT, self.switch.facts()).await.is_err() {
             return Ok(());
         }
@@ -144,7 +145,7 @@ impl Overlay {
             self.switch.bind_port(bridge, interface, port).await.map_err(|e| chain(&e))?;
         }
         for interface in wanted.keys().filter(|name| bound.get(*name).is_some_and(|found| found.off)) {
-            self.switch_on(interface).await;
+            self.bring_up(interface).await;
         }
         Ok(())
     }
@@ -154,7 +155,7 @@ impl Overlay {
     pub(crate) async fn up(&self, view: &ClusterState, instance: &Instance) {
         for port in port::of(view, instance) {
             let name = port.name();
-            if let Err(error) = self.switch.port_up(&name, UP).await {
+            if let Err(error) = self.switch.port_up(&name, PORT_UP_TIMEOUT).await {
                 let instance = &instance.name;
                 let device = &port.device;
                 tracing::warn!(%instance, device, port = name, error = chain(&error), "the interface is not up yet");
@@ -181,7 +182,8 @@ impl Overlay {
             port: port.name(),
             keys: vec!["iface-id", MARK],
         };
-        let joined = if self.plain().await { Attachment::Userspace(to()) } else { Attachment::Kernel };
+        let joined =
+            if self.uses_userspace_datapath().await { Attachment::Userspace(to()) } else { Attachment::Kernel };
         (joined, mtu)
     }
 
@@ -190,12 +192,12 @@ impl Overlay {
         let address: IpAddr = self.switch.facts().await.ok()?.encap_ip?.parse().ok()?;
         let links = self.host.list_links().await.ok()?;
         let link = links.iter().find(|link| link.addresses.iter().any(|a| a.ip == address))?;
-        let overhead = if address.is_ipv4() { GENEVE.0 } else { GENEVE.1 };
+        let overhead = if address.is_ipv4() { GENEVE_OVERHEAD.0 } else { GENEVE_OVERHEAD.1 };
         link.mtu.checked_sub(overhead)
     }
 
     /// Whether the switch uses its userspace datapath, which reads packets as the guests wrote them.
-    async fn plain(&self) -> bool {
+    async fn uses_userspace_datapath(&self) -> bool {
         let reported = self.switch.facts().await.ok().and_then(|facts| datapath(&facts));
         // A running guest gets its new configuration even while the switch is unreachable.
         reported.or_else(|| self.options.datapath.clone()).as_deref() == Some("netdev")
@@ -207,10 +209,10 @@ impl Overlay {
         Ok(bound.into_iter().filter(|port| owner(&port.iface_id).is_some()).collect())
     }
 
-    /// Brings up an interface that a guest uses. A userspace switch reads the flags of a device that it attaches, and
-    /// writes them back with its own. If the device was brought up between the two, that is undone (seen with Open
-    /// vSwitch 3.1, once in a hundred starts).
-    async fn switch_on(&self, interface: &str) {
+    /// Brings up an interface that a guest uses. When a userspace switch attaches a device, it reads the device's flags
+    /// and writes them back with its own. That undoes a concurrent change to "up" (seen with Open vSwitch 3.1, once in
+    /// a hundred starts).
+    async fn bring_up(&self, interface: &str) {
         let Ok(name) = IfName::new(interface) else { return };
         match self.host.ensure_up(&name).await {
             Ok(()) => tracing::info!(interface, "interface was down; brought it up"),
@@ -226,7 +228,7 @@ impl Overlay {
     /// Removes ports of instances that are not placed here, and updates the uplinks.
     pub(crate) async fn pass(&self, ctx: &Context, view: &StateView) {
         let needed = view.networks.values().any(|network| network.kind != NetworkKind::Bridge);
-        // Later answers come from memory, even while the switch is down.
+        // After the switch's first answer, facts are cached, even while it is down.
         let time_limit = if needed { TIMEOUT } else { Duration::ZERO };
         if timeout(time_limit, self.switch.facts()).await.is_err() {
             if needed {
@@ -257,7 +259,7 @@ impl Overlay {
 
 /// Returns the state once every interface of the instance has its addresses, or after a timeout. The start then
 /// continues without them.
-async fn chosen(cluster: &dyn Cluster, id: InstanceId) -> StateView {
+async fn wait_for_addresses(cluster: &dyn Cluster, id: InstanceId) -> StateView {
     let mut view = cluster.view();
     let lacks = |view: &ClusterState| {
         let ports = view.instances.get(&id).map(|instance| port::of(view, instance)).unwrap_or_default();
@@ -268,7 +270,7 @@ async fn chosen(cluster: &dyn Cluster, id: InstanceId) -> StateView {
             view = cluster.changed_since(view.version).await;
         }
     };
-    let done = timeout(CHOSEN, waiting).await;
+    let done = timeout(ADDRESS_TIMEOUT, waiting).await;
     if let (Err(_), Some(why)) = (done, lacks(&view)) {
         tracing::warn!(instance = %id, why, "starting the instance without all its addresses");
     }
@@ -284,7 +286,10 @@ fn datapath(facts: &Facts) -> Option<String> {
 fn owner(port: &str) -> Option<InstanceId> {
     let (number, rest) = port.strip_prefix("basalt-net")?.split_once("-instance-")?;
     number.parse::<u32>().ok()?;
-    rest.get(..36).filter(|_| rest.as_bytes().get(36) == Some(&b'-'))?.parse().ok()
+    if rest.as_bytes().get(36) != Some(&b'-') {
+        return None;
+    }
+    rest.get(..36)?.parse().ok()
 }
 
 #[cfg(test)]

@@ -3,15 +3,15 @@
 //! ```text
 //!   devices of an instance that runs --of--> rules --follow--> one table for all instances here
 //! ```
-//! An instance gets them before it starts, and with each change of its configuration. Its task removes them when it has
-//! ended.
+//! An instance's rules are applied before it starts, and at each change of its configuration. Its task removes them
+//! when the guest has stopped.
 //!
 //! A port is not taken from a program of this host, nor from another proxy or a network forward: their clients would
 //! end up in the instance.
 //!
-//! **Failure.** The rules stay while there is no agent. Its first pass takes over those of the instances that ran when
-//! they last reported, but none that was refused: it could lead away from this program's own port. Those of instances
-//! that have ended since go as soon as each is looked at.
+//! **Failure.** The rules stay while no agent runs. The agent's first pass adopts the applied rules of the instances
+//! that ran at their last report. It never adds a rule that was refused, which could redirect the agent's own port. The
+//! rules of an instance that has stopped since are removed at its next pass.
 
 use std::collections::BTreeMap;
 use std::io::ErrorKind;
@@ -37,50 +37,50 @@ type Rule = (String, Translation);
 pub(crate) struct Translations {
     host: Arc<Host>,
     /// `None` until the agent's first pass.
-    held: Mutex<Option<BTreeMap<InstanceId, Vec<Rule>>>>,
+    applied_rules: Mutex<Option<BTreeMap<InstanceId, Vec<Rule>>>>,
 }
 
 impl Translations {
     pub(super) fn new(host: Arc<Host>) -> Self {
-        Translations { host, held: Mutex::default() }
+        Translations { host, applied_rules: Mutex::default() }
     }
 
     /// Repairs the rules, which another program may have removed.
     pub(super) async fn pass(&self, view: &ClusterState, me: NodeId) {
-        let mut held = self.held.lock().await;
-        let rules = held.get_or_insert_with(|| of_running(&self.host, view, me));
-        if let Err(why) = self.put_applied(rules).await {
+        let mut applied_rules = self.applied_rules.lock().await;
+        let rules = applied_rules.get_or_insert_with(|| of_running(&self.host, view, me));
+        if let Err(why) = self.load_rules(rules).await {
             tracing::warn!(%why, "cannot apply the firewall's proxy rules; trying again");
         }
     }
 
     /// Whether an instance that runs has all of its rules, and no others.
     pub(crate) async fn applied(&self, view: &ClusterState, instance: &Instance) -> bool {
-        let held = self.held.lock().await;
-        let rules = held.as_ref().and_then(|all| all.get(&instance.id));
+        let applied_rules = self.applied_rules.lock().await;
+        let rules = applied_rules.as_ref().and_then(|all| all.get(&instance.id));
         of(view, instance).is_ok_and(|wanted| wanted == rules.map(Vec::as_slice).unwrap_or_default())
     }
 
     /// Applies the rules of an instance that runs, or is about to.
     pub(crate) async fn follow(&self, view: &ClusterState, instance: &Instance) -> Result<(), StepError> {
-        // If the address is no longer fixed, the old rules go: another instance may get it.
+        // If the address is no longer fixed, remove the old rules: another instance may get the address.
         let (wanted, done) = match of(view, instance) {
             Ok(rules) => (rules, Ok(())),
             Err(why) => (Vec::new(), Err(why)),
         };
-        let mut held = self.held.lock().await;
+        let mut applied_rules = self.applied_rules.lock().await;
         // Before the first pass, the other instances must keep their rules too.
         let owner = instance.placement.owner();
-        let rules =
-            held.get_or_insert_with(|| owner.map(|(me, _)| of_running(&self.host, view, me)).unwrap_or_default());
+        let rules = applied_rules
+            .get_or_insert_with(|| owner.map(|(me, _)| of_running(&self.host, view, me)).unwrap_or_default());
         let before = rules.get(&instance.id).cloned().unwrap_or_default();
         if before == wanted {
             return done;
         }
         let others = rules.iter().filter(|(id, _)| **id != instance.id).flat_map(|(_, rules)| rules);
-        check_others(view, &wanted, others)?;
+        check_no_overlap(view, &wanted, others)?;
         let new = wanted.iter().filter(|rule| !before.contains(rule)).cloned().collect();
-        let checked = basalt_runtime::spawn_blocking("ports of proxies", move || check_programs(new)).await;
+        let checked = basalt_runtime::spawn_blocking("ports of proxies", move || check_ports_unused(new)).await;
         checked.map_err(|panicked| StepError::Host(panicked.to_string()))??;
         let mut after = rules.clone();
         if wanted.is_empty() {
@@ -88,23 +88,23 @@ impl Translations {
         } else {
             after.insert(instance.id, wanted)
         };
-        self.put_applied(&after).await?;
+        self.load_rules(&after).await?;
         *rules = after;
         done
     }
 
     /// Removes the rules of an instance that has ended, or is gone from here.
     pub(crate) async fn release(&self, id: InstanceId) -> Result<(), StepError> {
-        let mut held = self.held.lock().await;
-        let Some(rules) = held.as_mut().filter(|rules| rules.contains_key(&id)) else { return Ok(()) };
+        let mut applied_rules = self.applied_rules.lock().await;
+        let Some(rules) = applied_rules.as_mut().filter(|rules| rules.contains_key(&id)) else { return Ok(()) };
         let mut after = rules.clone();
         after.remove(&id);
-        self.put_applied(&after).await?;
+        self.load_rules(&after).await?;
         *rules = after;
         Ok(())
     }
 
-    async fn put_applied(&self, rules: &BTreeMap<InstanceId, Vec<Rule>>) -> Result<(), StepError> {
+    async fn load_rules(&self, rules: &BTreeMap<InstanceId, Vec<Rule>>) -> Result<(), StepError> {
         let all: Vec<Translation> = rules.values().flatten().map(|(_, rule)| rule.clone()).collect();
         let done = self.host.ensure_translations(&all).await;
         done.map_err(|error| StepError::Host(basalt_runtime::chain(&error)))
@@ -126,7 +126,7 @@ fn of_running(host: &Host, view: &ClusterState, me: NodeId) -> BTreeMap<Instance
         let all = of(view, instance).unwrap_or_default().into_iter();
         (instance.id, all.filter(|(_, rule)| is_applied(rule)).collect::<Vec<Rule>>())
     };
-    view.living_on(me).filter(ran).map(rules).filter(|(_, rules)| !rules.is_empty()).collect()
+    view.undeleted_instances_on(me).filter(ran).map(rules).filter(|(_, rules)| !rules.is_empty()).collect()
 }
 
 /// Returns the rules that an instance needs while it runs.
@@ -144,20 +144,20 @@ fn of(view: &ClusterState, instance: &Instance) -> Result<Vec<Rule>, StepError> 
     Ok(rules)
 }
 
-/// Returns where the ports of a proxy lead, if its instance has this address.
+/// Returns the port forwards of a proxy whose instance has the address `target`.
 fn forwards(proxy: &Proxy, target: IpAddr) -> Vec<Forward> {
     let Some(from) = proxy.listen.ports().map(|ports| ports.ip) else { return Vec::new() };
     let mapped = proxy.routes().into_iter().filter_map(|route| match route {
         (Socket::Tcp(from), Socket::Tcp(to)) => Some((Transport::Tcp, from.port(), target, to.port())),
         (Socket::Udp(from), Socket::Udp(to)) => Some((Transport::Udp, from.port(), target, to.port())),
-        // A firewall cannot do that, and the model refuses it.
+        // NAT cannot change the protocol, and the model refuses such a proxy.
         (Socket::Tcp(_) | Socket::Udp(_) | Socket::Unix(_), _) => None,
     });
     acl::runs(from, mapped.collect())
 }
 
-/// Refuses a port that another proxy or a network forward already leads elsewhere.
-fn check_others<'a>(
+/// Refuses a port that another proxy or a network forward already uses.
+fn check_no_overlap<'a>(
     view: &ClusterState,
     wanted: &'a [Rule],
     others: impl Iterator<Item = &'a Rule>,
@@ -168,7 +168,10 @@ fn check_others<'a>(
     for (device, Translation { forward, .. }) in wanted {
         if taken.iter().any(|other| overlap(forward, other)) {
             let why = "another proxy or a network forward uses it, or part of it";
-            return Err(StepError::Refused(format!("device {device}: listen: {}: {why}", shown(forward))));
+            return Err(StepError::Refused(format!(
+                "device {device}: listen: {}: {why}",
+                format_listen_address(forward)
+            )));
         }
         taken.push(forward.clone());
     }
@@ -186,7 +189,7 @@ fn overlap(one: &Forward, other: &Forward) -> bool {
 }
 
 /// Refuses a port at which a program of this host listens.
-fn check_programs(rules: Vec<Rule>) -> Result<(), StepError> {
+fn check_ports_unused(rules: Vec<Rule>) -> Result<(), StepError> {
     for (device, Translation { forward, .. }) in rules {
         let Some((transport, first, last)) = forward.ports else { continue };
         for port in first..=last {
@@ -209,7 +212,7 @@ fn check_programs(rules: Vec<Rule>) -> Result<(), StepError> {
 }
 
 /// The address and ports of a forward, as users write them.
-fn shown(forward: &Forward) -> String {
+fn format_listen_address(forward: &Forward) -> String {
     match forward.ports {
         Some((transport, first, last)) => {
             let ports = Ports { ip: forward.listen, ranges: vec![(first, last)] };
@@ -258,9 +261,10 @@ mod tests {
 
     #[test]
     fn a_port_leads_to_one_instance() {
-        let held = rules("tcp:192.0.2.1:80-90", "tcp:10.0.0.5:80");
+        let applied_rules = rules("tcp:192.0.2.1:80-90", "tcp:10.0.0.5:80");
         let verdict = |listen: &str, connect: &str| {
-            check_others(&ClusterState::default(), &rules(listen, connect), held.iter()).map_err(|why| why.to_string())
+            check_no_overlap(&ClusterState::default(), &rules(listen, connect), applied_rules.iter())
+                .map_err(|why| why.to_string())
         };
         assert_eq!(verdict("tcp:192.0.2.1:91", "tcp:10.0.0.5:80"), Ok(()));
         assert_eq!(verdict("tcp:192.0.2.2:80", "tcp:10.0.0.5:80"), Ok(()));
@@ -326,9 +330,9 @@ mod tests {
         };
         let translation = Translation { forward, neighbours: "10.0.0.5/32".parse().unwrap() };
         let rule = ("web".to_owned(), translation);
-        let refused = check_programs(vec![rule.clone()]).unwrap_err().to_string();
+        let refused = check_ports_unused(vec![rule.clone()]).unwrap_err().to_string();
         assert!(refused.starts_with(&format!("device web: listen: tcp:127.0.0.1:{port}: ")), "{refused}");
         drop(program);
-        assert_eq!(check_programs(vec![rule]), Ok(()));
+        assert_eq!(check_ports_unused(vec![rule]), Ok(()));
     }
 }

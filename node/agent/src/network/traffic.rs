@@ -21,12 +21,11 @@ use tokio::sync::Mutex;
 use crate::Agent;
 use crate::device::nic;
 
-/// Interval between readings, and the shorter one while a project has a limit: a guest that reboots takes its counters
-/// along.
-const PERIOD: Duration = Duration::from_secs(10);
-const LIMITED: Duration = Duration::from_secs(2);
+/// Interval between readings, and the shorter one while a project has a limit: a guest's reboot resets its counters.
+const READ_INTERVAL: Duration = Duration::from_secs(10);
+const LIMITED_READ_INTERVAL: Duration = Duration::from_secs(2);
 /// Interval between writes of the file, while the interfaces stay the same.
-const SAVE: Duration = Duration::from_secs(60);
+const SAVE_INTERVAL: Duration = Duration::from_secs(60);
 
 /// Counter of one host interface. A new interface of the same name has another index.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -46,12 +45,7 @@ struct Counts {
 
 impl Counts {
     /// Adds what the interfaces have sent since the last readings. `projects` has the project of each interface.
-    fn add(
-        &mut self,
-        (boot, month): (&str, u32),
-        now: BTreeMap<String, Reading>,
-        projects: &BTreeMap<String, Timestamp>,
-    ) {
+    fn add(&mut self, boot: &str, month: u32, now: BTreeMap<String, Reading>, projects: &BTreeMap<String, Timestamp>) {
         let mut before = std::mem::take(&mut self.readings);
         match self.boot.replace(boot.to_owned()) {
             // Existing counters may include earlier months.
@@ -64,7 +58,9 @@ impl Counts {
             let last = before.get(&name).filter(|last| last.index == reading.index).map_or(0, |last| last.bytes);
             let mut bytes = last;
             // A veth shows zero while it is being deleted.
-            if let Some(project) = projects.get(&name).filter(|_| reading.bytes > last) {
+            if let Some(project) = projects.get(&name)
+                && reading.bytes > last
+            {
                 let sum = self.sent.entry(month).or_default().entry(*project).or_default();
                 *sum = sum.saturating_add(reading.bytes - last);
                 bytes = reading.bytes;
@@ -129,7 +125,11 @@ fn projects(state: &ClusterState, me: NodeId) -> BTreeMap<String, Timestamp> {
 pub async fn run(agent: Arc<Agent>) {
     loop {
         agent.count_traffic().await;
-        let period = if agent.ctx.cluster.view().projects.values().any(is_limited) { LIMITED } else { PERIOD };
+        let period = if agent.ctx.cluster.view().projects.values().any(is_limited) {
+            LIMITED_READ_INTERVAL
+        } else {
+            READ_INTERVAL
+        };
         tokio::select! {
             () = agent.ctx.supervisor.shutdown().cancelled() => return,
             () = tokio::time::sleep(period) => {}
@@ -168,8 +168,8 @@ impl Agent {
         let now = ours.map(|link| (link.name, Reading { index: link.index, bytes: link.counters.rx_bytes })).collect();
         let projects = projects(&ctx.cluster.view(), ctx.me);
         let mut counts = meter.counts.lock().await;
-        counts.add((&ctx.boot.id, clock::month(ctx.clock.now())), now, &projects);
-        if *counts == saved.0 || saved.1.elapsed() < SAVE && !counts.has_other_interfaces(&saved.0) {
+        counts.add(&ctx.boot.id, clock::month(ctx.clock.now()), now, &projects);
+        if *counts == saved.0 || saved.1.elapsed() < SAVE_INTERVAL && !counts.has_other_interfaces(&saved.0) {
             return Ok(());
         }
         let copy = counts.clone();
@@ -189,7 +189,7 @@ mod tests {
     /// Reads the only interface, and returns the sum of the month.
     fn read(counts: &mut Counts, (boot, month): (&str, u32), index: u32, bytes: u64) -> u64 {
         let name = "bst1".to_owned();
-        counts.add((boot, month), [(name.clone(), Reading { index, bytes })].into(), &[(name, PROJECT)].into());
+        counts.add(boot, month, [(name.clone(), Reading { index, bytes })].into(), &[(name, PROJECT)].into());
         counts.sent.get(&month).map_or(0, |sent| sent[&PROJECT])
     }
 
@@ -201,7 +201,7 @@ mod tests {
         assert_eq!(read(&mut counts, now, 5, 1100), 100);
         assert_eq!(read(&mut counts, now, 5, 0), 100, "being deleted");
         assert_eq!(read(&mut counts, now, 6, 2000), 2100, "the guest has restarted");
-        counts.add(now, [("bst1".to_owned(), Reading { index: 6, bytes: 2010 })].into(), &BTreeMap::new());
+        counts.add(now.0, now.1, [("bst1".to_owned(), Reading { index: 6, bytes: 2010 })].into(), &BTreeMap::new());
         assert_eq!(read(&mut counts, now, 6, 2020), 2120, "its instance was unknown for a moment");
         assert_eq!(read(&mut counts, ("second", 203_001), 6, 3000), 5120, "the host has rebooted");
         assert_eq!(read(&mut counts, ("second", 197_001), 6, 3000), 0);

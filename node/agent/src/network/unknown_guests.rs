@@ -56,7 +56,7 @@ impl Listing {
 }
 
 impl UnknownGuests {
-    /// Whether they have prevented the latest pass over the networks.
+    /// Whether unknown guests prevented the latest pass over the networks.
     pub(crate) fn suspend_passes(&self) -> bool {
         self.suspend_passes.load(Ordering::Relaxed)
     }

@@ -1,7 +1,7 @@
 //! Serves network zones to their peers, if this member is configured to (`core.dns_address`).
 //!
 //! ```text
-//!  state, live states --book--> watch --+--> basalt_net::dns::serve
+//!  state, live states --zones-> watch --+--> basalt_net::dns::serve
 //!  core.dns_address ---------> watch --'
 //! ```
 //!
@@ -21,11 +21,11 @@ use basalt_port::Telemetry;
 use basalt_runtime::Shutdown;
 use tokio::sync::watch;
 
-/// Minimum interval between updates of the zones for other reasons than a change of a zone, and their maximum age.
-const PAUSE: Duration = Duration::from_secs(1);
-const POLL: Duration = Duration::from_secs(10);
+/// Minimum interval between zone updates that no zone edit has caused, and the maximum age of the served zones.
+const MIN_UPDATE_INTERVAL: Duration = Duration::from_secs(1);
+const POLL_INTERVAL: Duration = Duration::from_secs(10);
 /// Delay before an address that was not available is tried again.
-const RETRY: Duration = Duration::from_secs(5);
+const RETRY_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Returns the address where this member serves zones.
 fn address(state: &ClusterState, me: NodeId) -> Option<SocketAddr> {
@@ -40,25 +40,29 @@ pub trait ZoneSource: Telemetry {
 
 /// Keeps the zones current and the server running, until shutdown.
 pub async fn run(me: NodeId, cluster: Arc<dyn Cluster>, source: Arc<impl ZoneSource>, shutdown: Shutdown) {
-    let (books, book) = watch::channel(Arc::new(ZoneSet::default()));
+    let (zones_sender, zones_receiver) = watch::channel(Arc::new(ZoneSet::default()));
     let (addresses, address) = watch::channel(None);
-    let writing = write(me, cluster, source, (books, addresses));
+    let writing = write(me, cluster, source, zones_sender, addresses);
     tokio::select! {
         () = shutdown.cancelled() => {}
-        () = async { tokio::join!(writing, listen(address, book, shutdown.clone())); } => {}
+        () = async { tokio::join!(writing, listen(address, zones_receiver, shutdown.clone())); } => {}
     }
 }
 
-type Outlets = (watch::Sender<Arc<ZoneSet>>, watch::Sender<Option<SocketAddr>>);
-
-async fn write(me: NodeId, cluster: Arc<dyn Cluster>, source: Arc<impl ZoneSource>, (books, addresses): Outlets) {
+async fn write(
+    me: NodeId,
+    cluster: Arc<dyn Cluster>,
+    source: Arc<impl ZoneSource>,
+    zones_sender: watch::Sender<Arc<ZoneSet>>,
+    addresses: watch::Sender<Option<SocketAddr>>,
+) {
     let mut serials = Serials::default();
     let mut view = cluster.view();
     loop {
         let wanted = address(&view, me);
         if wanted.is_some() {
             let seen = seen(&view, source.as_ref()).await;
-            books.send_replace(Arc::new(ZoneSet::of(&view, &seen, &mut serials)));
+            zones_sender.send_replace(Arc::new(ZoneSet::of(&view, &seen, &mut serials)));
         }
         // Publish the address after the zones: otherwise a peer could find zones missing that are just not written yet.
         addresses.send_if_modified(|held| std::mem::replace(held, wanted) != wanted);
@@ -68,7 +72,7 @@ async fn write(me: NodeId, cluster: Arc<dyn Cluster>, source: Arc<impl ZoneSourc
 }
 
 /// Returns the next state that the zones are written from: after a change of a zone at once, because a client waits for
-/// it, and after other changes at most once per `PAUSE`.
+/// it, and after other changes at most once per `MIN_UPDATE_INTERVAL`.
 async fn next(cluster: &dyn Cluster, view: StateView, served: bool) -> StateView {
     let changed = async {
         let mut latest = view.clone();
@@ -76,7 +80,7 @@ async fn next(cluster: &dyn Cluster, view: StateView, served: bool) -> StateView
             latest = cluster.settings_changed_since(latest.version).await;
         }
     };
-    let _ = tokio::time::timeout(PAUSE, changed).await;
+    let _ = tokio::time::timeout(MIN_UPDATE_INTERVAL, changed).await;
     let latest = cluster.view();
     if latest.version > view.version {
         return latest;
@@ -84,7 +88,7 @@ async fn next(cluster: &dyn Cluster, view: StateView, served: bool) -> StateView
     // Guests can get addresses without a change of the replicated state.
     tokio::select! {
         changed = cluster.changed_since(view.version) => changed,
-        () = tokio::time::sleep(POLL), if served => cluster.view(),
+        () = tokio::time::sleep(POLL_INTERVAL), if served => cluster.view(),
     }
 }
 
@@ -106,17 +110,17 @@ async fn seen(state: &ClusterState, telemetry: &dyn Telemetry) -> Seen {
 
 async fn listen(
     mut address: watch::Receiver<Option<SocketAddr>>,
-    book: watch::Receiver<Arc<ZoneSet>>,
+    zones_receiver: watch::Receiver<Arc<ZoneSet>>,
     shutdown: Shutdown,
 ) {
     loop {
         let wanted = *address.borrow_and_update();
         let serving = async {
             let Some(wanted) = wanted else { return std::future::pending().await };
-            if let Err(error) = serve(wanted, book.clone(), shutdown.clone()).await {
+            if let Err(error) = serve(wanted, zones_receiver.clone(), shutdown.clone()).await {
                 tracing::warn!(address = %wanted, %error, "cannot serve network zones to their peers; trying again");
             }
-            tokio::time::sleep(RETRY).await;
+            tokio::time::sleep(RETRY_INTERVAL).await;
         };
         // The previous server has ended and closed its sockets when the next round begins.
         tokio::select! {

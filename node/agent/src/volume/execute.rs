@@ -55,22 +55,25 @@ pub(crate) async fn check_reserve(ctx: &Context, volume: Volume<'_>, id: Snapsho
     Ok(())
 }
 
-/// Returns the size of a snapshot in bytes, or 0 if it is unknown. That of a backup is never shown.
+/// Returns the size of a snapshot in bytes, or 0 if it is unknown. A backup's snapshot is not measured: it is never
+/// shown.
 pub(crate) async fn snapshot_size(ctx: &Context, state: &ClusterState, volume: VolumeId, id: SnapshotId) -> u64 {
-    let shown = state.volume(volume).filter(|_| !state.backups.contains_key(&(volume, id)));
-    let Some(Ok(store)) = shown.map(|volume| store(ctx, volume)) else { return 0 };
+    if state.backups.contains_key(&(volume, id)) {
+        return 0;
+    }
+    let Some(Ok(store)) = state.volume(volume).map(|volume| store(ctx, volume)) else { return 0 };
     store.snapshots.usage(volume, id).await.unwrap_or_default()
 }
 
 pub(crate) async fn remove_snapshot(ctx: &Context, volume: Volume<'_>, id: SnapshotId) -> Result<(), StepError> {
-    let _held = standby::lock_without(&ctx.pools, volume.id, id).await;
+    let _guard = standby::lock_without(&ctx.pools, volume.id, id).await;
     Ok(store(ctx, volume)?.snapshots.remove(volume.id, id).await?)
 }
 
-/// Leaves expired snapshots that are being sent to a standby copy for a later pass. Nobody waits for their removal, and the
-/// copy would have to begin again.
+/// Defers the removal of expired snapshots that are being sent to a standby copy. No client waits for their removal,
+/// and the transfer would have to restart.
 pub(crate) fn defer_removals(ctx: &Context, state: &ClusterState, volume: VolumeId, all: &mut Vec<SnapshotRequest>) {
-    // The leader has found them expired, by its own clock.
+    // The leader decided on the expiry by its own clock.
     let now = ctx.clock.now().plus_secs(CLOCK_SKEW);
     let has_expired = |id| {
         state
@@ -99,7 +102,7 @@ pub(crate) async fn running<'a>(ctx: &Context, volume: Volume<'a>) -> Result<Vec
 pub(crate) async fn run_job(ctx: &Context, volume: Volume<'_>, number: u64) -> Result<(), StepError> {
     let store = store(ctx, volume)?;
     // No guest starts while the lock is held. One that starts later sees the job, and waits for its end.
-    let _held = ctx.pools.lock(volume.id).write().await;
+    let _guard = ctx.pools.lock(volume.id).write().await;
     // After a crash, the view may show a job that has ended. Guests may have written to the volume since.
     let fresh = ctx.cluster.linearizable().await.map_err(|error| StepError::NoQuorum(error.to_string()))?;
     let job = fresh.volume(volume.id).filter(|now| now.owner() == volume.owner()).and_then(Volume::job);
@@ -107,19 +110,20 @@ pub(crate) async fn run_job(ctx: &Context, volume: Volume<'_>, number: u64) -> R
     if let Some(user) = running(ctx, volume).await?.first() {
         return Err(StepError::Refused(format!("{volume} is used by instance {}: stop it first", user.name)));
     }
-    ctx.volume_sender.released(volume.id).await?;
+    ctx.volume_sender.check_released(volume.id).await?;
     match job.work {
         Work::Restore(snapshot) => restore(&store, volume, snapshot).await,
         Work::Receive | Work::Refresh(_) if is_refreshed(&store, volume).await? => Ok(()),
-        Work::Receive => ctx.incoming_volumes.refresh(&store, &in_place(&store, volume).await?, number).await,
-        Work::Refresh(source) => copy(ctx, volume, &source, &in_place(&store, volume).await?).await,
+        Work::Receive => ctx.incoming_volumes.refresh(&store, &refresh_target(&store, volume).await?, number).await,
+        Work::Refresh(source) => copy(ctx, volume, &source, &refresh_target(&store, volume).await?).await,
     }
 }
 
 async fn restore(store: &Store, volume: Volume<'_>, snapshot: SnapshotId) -> Result<(), StepError> {
     check_quota(store, volume, snapshot).await?;
     store.snapshots.restore(volume.id, snapshot).await?;
-    // A disk has the size of the snapshot now. An instance gets that configuration back too, but a custom volume does not.
+    // The disk now has the snapshot's size. A restore also reverts an instance's configuration, but not a custom
+    // volume's.
     if let Record::Custom(custom) = volume.record
         && custom.content == Content::Block
     {
@@ -134,7 +138,7 @@ async fn check_quota(store: &Store, volume: Volume<'_>, snapshot: SnapshotId) ->
     if !volume.state.bounds_disks(volume.project(), &pool(volume)?) {
         return Ok(());
     }
-    let Some(size) = in_place(store, volume).await?.size.filter(|size| *size > 0) else { return Ok(()) };
+    let Some(size) = refresh_target(store, volume).await?.size.filter(|size| *size > 0) else { return Ok(()) };
     let needed = store.snapshots.size(volume.id, snapshot).await?;
     // File systems let a full volume exceed its limit slightly, and disks are rounded up.
     if needed <= size.saturating_add(size / 10 + (1 << 20)) {
@@ -155,7 +159,7 @@ async fn is_refreshed(store: &Store, volume: Volume<'_>) -> Result<bool, StepErr
 }
 
 /// Describes an existing volume as the target of a refresh.
-async fn in_place(store: &Store, volume: Volume<'_>) -> Result<NewVolume, StepError> {
+async fn refresh_target(store: &Store, volume: Volume<'_>) -> Result<NewVolume, StepError> {
     Ok(match volume.record {
         Record::Custom(custom) => layout::custom_volume(store, custom),
         Record::Root(instance) => {

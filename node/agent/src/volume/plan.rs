@@ -90,7 +90,7 @@ pub(crate) fn plan(desired: &Desired<'_>, found: Option<FoundVolume>) -> Plan {
     }
 }
 
-/// Snapshots are taken before a job, which was requested after them.
+/// Plans for an existing volume. Snapshots are taken before a job, which was requested after them.
 fn maintain(desired: &Desired<'_>) -> Plan {
     let mut take = Vec::new();
     let mut remove = Vec::new();

@@ -1,24 +1,24 @@
-//! What the leader remembers of lost instances: who could not use its copy, and when to look at them again.
+//! The leader's record of failover attempts: which members could not use their copies, and when to retry.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
 use basalt_model::{InstanceId, NodeId};
 
-/// Time until an instance that could not be taken over is tried again, and longest time between two looks.
-const RETRY: Duration = Duration::from_secs(10);
-/// Attempts after which a member gives way to others, whose copies may be older.
-const TIMEOUT: u32 = 3;
+/// Delay before a failed failover is retried, and the longest interval between two evaluations.
+const RETRY_INTERVAL: Duration = Duration::from_secs(10);
+/// Number of attempts after which other members are preferred, even if their copies are older.
+const ATTEMPTS_PER_MEMBER: u32 = 3;
 /// How long attempts are remembered.
-const MEMORY: Duration = Duration::from_secs(300);
+const RETENTION: Duration = Duration::from_secs(300);
 
-/// Attempts to have instances taken over.
+/// Recent failover attempts.
 #[derive(Debug, Default)]
 pub struct Attempts {
     tried: BTreeMap<InstanceId, Tried>,
-    /// Instances that nobody could take over, since when that is so, and when the leader has last looked.
+    /// Instances that no member could take over, since when, and the time of the last evaluation.
     stranded: Option<(BTreeSet<InstanceId>, Instant, Instant)>,
-    /// Members that were fenced at the last look.
+    /// Members that were fenced at the last evaluation.
     fenced: BTreeSet<NodeId>,
 }
 
@@ -33,7 +33,7 @@ pub(super) struct Tried {
 }
 
 impl Attempts {
-    /// Ends the rest when a member is fenced: older copies may be used then, and an operator waits for the outcome.
+    /// Ends the backoff when a member is fenced: older copies may be used then, and an operator waits for the outcome.
     pub(super) fn follow_fences(&mut self, fenced: BTreeSet<NodeId>) {
         if fenced != self.fenced {
             self.fenced = fenced;
@@ -41,14 +41,16 @@ impl Attempts {
         }
     }
 
-    /// Whether nobody could take over these instances a moment ago. A look takes an answer of each member with copies, so
-    /// the next one is later each time.
+    /// Whether to skip the evaluation of these instances, because no member could take them over a moment ago. An
+    /// evaluation queries every member with copies, so the interval grows each time.
     pub(super) fn rest(&self, lost: &BTreeSet<InstanceId>, now: Instant) -> bool {
         let same = self.stranded.as_ref().filter(|(stranded, ..)| stranded == lost);
-        same.is_some_and(|(_, since, looked)| now.duration_since(*looked) < looked.duration_since(*since).min(RETRY))
+        same.is_some_and(|(_, since, looked)| {
+            now.duration_since(*looked) < looked.duration_since(*since).min(RETRY_INTERVAL)
+        })
     }
 
-    /// Notes that the leader has looked at these instances, and whether somebody takes over any.
+    /// Records an evaluation of these instances, and whether it decided any failover.
     pub(super) fn looked(&mut self, lost: BTreeSet<InstanceId>, is_decided: bool, now: Instant) {
         let before = self.stranded.take().filter(|(stranded, ..)| *stranded == lost);
         let since = before.map_or(now, |(_, since, _)| since);
@@ -59,10 +61,10 @@ impl Attempts {
 
     /// Leaves out copies that their members could not use, as long as there are others.
     pub(super) fn prefer_others(&mut self, copies: &mut BTreeMap<InstanceId, Vec<(NodeId, u64)>>, now: Instant) {
-        self.tried.retain(|_, tried| now.duration_since(tried.at) < MEMORY);
+        self.tried.retain(|_, tried| now.duration_since(tried.at) < RETENTION);
         for (id, tried) in &self.tried {
             let Some(kept) = copies.get_mut(id) else { continue };
-            let failed = |node: &NodeId| tried.members.get(node).copied().unwrap_or(0) / TIMEOUT;
+            let failed = |node: &NodeId| tried.members.get(node).copied().unwrap_or(0) / ATTEMPTS_PER_MEMBER;
             let least = kept.iter().map(|(node, _)| failed(node)).min();
             kept.retain(|(node, _)| Some(failed(node)) == least);
         }
@@ -72,13 +74,14 @@ impl Attempts {
     pub(super) fn note(&mut self, id: InstanceId, to: NodeId, refused: Option<String>, now: Instant) {
         let first = || Tried { at: now, refused: None, members: BTreeMap::new() };
         let tried = self.tried.entry(id).or_insert_with(first);
-        (tried.at, tried.refused) = (now, refused);
+        tried.at = now;
+        tried.refused = refused;
         *tried.members.entry(to).or_default() += 1;
     }
 
-    /// Returns the last attempt, if that was a moment ago.
+    /// Returns the last attempt, if it is too recent for a retry.
     pub(super) fn last(&self, id: InstanceId, now: Instant) -> Option<&Tried> {
-        self.tried.get(&id).filter(|tried| now.duration_since(tried.at) < RETRY)
+        self.tried.get(&id).filter(|tried| now.duration_since(tried.at) < RETRY_INTERVAL)
     }
 }
 
@@ -119,12 +122,12 @@ mod tests {
             attempts.prefer_others(&mut copies, now);
             copies[&WEB].iter().map(|(node, _)| *node).collect::<Vec<_>>()
         };
-        for _ in 0..TIMEOUT {
+        for _ in 0..ATTEMPTS_PER_MEMBER {
             assert_eq!(chosen(&mut attempts), [new, old]);
             attempts.note(WEB, new, None, now);
         }
-        assert!(attempts.last(WEB, now).is_some() && attempts.last(WEB, now + RETRY).is_none());
-        for _ in 0..TIMEOUT {
+        assert!(attempts.last(WEB, now).is_some() && attempts.last(WEB, now + RETRY_INTERVAL).is_none());
+        for _ in 0..ATTEMPTS_PER_MEMBER {
             assert_eq!(chosen(&mut attempts), [old]);
             attempts.note(WEB, old, None, now);
         }

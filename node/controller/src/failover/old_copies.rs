@@ -14,7 +14,7 @@ pub(super) fn remove(
     silence: Duration,
     copies: &mut BTreeMap<InstanceId, Vec<(NodeId, u64)>>,
 ) -> Option<String> {
-    if view.is_off(instance) {
+    if view.is_owner_fenced(instance) {
         return None;
     }
     let limit = view.max_copy_age(instance);

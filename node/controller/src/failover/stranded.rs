@@ -7,13 +7,13 @@ use basalt_model::member::Health;
 use basalt_model::warning::{Cause, Kind};
 use basalt_model::{ClusterState, Timestamp};
 
-use crate::standby::words;
+use crate::standby::without_numbers;
 
 /// Seconds that a member may be offline before a warning about instances that may still be running there. Most hosts
 /// boot faster.
-const TIMEOUT: u64 = 600;
+const WARNING_DELAY_SECS: u64 = 600;
 
-/// What to say of an instance, by the cause of its warning.
+/// Warning messages about instances, by cause.
 pub(super) type Stranded = BTreeMap<Cause, String>;
 
 pub(super) fn cause(instance: &Instance) -> Cause {
@@ -34,14 +34,14 @@ fn why(view: &ClusterState, instance: &Instance, now: Timestamp) -> Option<Strin
     let Placement::On { node, .. } = instance.placement else { return None };
     let member = view.members.get(&node)?;
     let Health::Offline { since } = member.health else { return None };
-    let is_to_run = instance.is_to_run() && instance.made();
+    let is_to_run = instance.is_to_run() && instance.has_root_volume();
     if !is_to_run || instance.is_guarded() || !view.wants_failover(instance) {
         return None;
     }
     let name = &member.name;
     let is_fenced = view.is_fenced(node);
-    match view.stays_with_member(instance) {
-        _ if !is_fenced && now < since.plus_secs(TIMEOUT) => None,
+    match view.takeover_blocker(instance) {
+        _ if !is_fenced && now < since.plus_secs(WARNING_DELAY_SECS) => None,
         Some(why) => Some(format!(
             "Member {name} is offline. Bring it back online: no other member can take over, because {why}"
         )),
@@ -53,10 +53,10 @@ fn why(view: &ClusterState, instance: &Instance, now: Timestamp) -> Option<Strin
     }
 }
 
-/// Keeps the message of the present warning if only figures differ, such as free memory: that is no news.
-pub(super) fn keep_known(view: &ClusterState, cause: &Cause, message: &mut String) {
+/// Keeps the message of the existing warning if only numbers differ, such as free memory, to avoid needless updates.
+pub(super) fn keep_existing_message(view: &ClusterState, cause: &Cause, message: &mut String) {
     let known = view.warnings.values().find(|reported| reported.cause == *cause).map(|reported| &reported.message);
-    if let Some(known) = known.filter(|known| words(known).eq(words(message))) {
+    if let Some(known) = known.filter(|known| without_numbers(known).eq(without_numbers(message))) {
         message.clone_from(known);
     }
 }
@@ -97,22 +97,22 @@ mod tests {
     #[test]
     fn a_reboot_has_time_before_anybody_is_asked_to_fence_the_member() {
         let (mut state, mut web) = lost();
-        assert_eq!(reported(&mut state, &web, TIMEOUT - 1), None, "it may boot");
-        assert!(reported(&mut state, &web, TIMEOUT).unwrap().contains("`basalt cluster fence node1`"));
+        assert_eq!(reported(&mut state, &web, WARNING_DELAY_SECS - 1), None, "it may boot");
+        assert!(reported(&mut state, &web, WARNING_DELAY_SECS).unwrap().contains("`basalt cluster fence node1`"));
         state.failover.fenced.insert(NodeId(1), SINCE);
-        assert_eq!(reported(&mut state, &web, TIMEOUT), None, "others take over");
+        assert_eq!(reported(&mut state, &web, WARNING_DELAY_SECS), None, "others take over");
         state.standbys.remove(&web.id);
         assert!(reported(&mut state, &web, 0).unwrap().contains("replication.targets"), "nobody can");
         state.failover.fenced.clear();
         assert_eq!(reported(&mut state, &web, 0), None);
         web.run.intent = Intent::Stopped;
-        assert_eq!(reported(&mut state, &web, TIMEOUT), None, "it is not to run");
+        assert_eq!(reported(&mut state, &web, WARNING_DELAY_SECS), None, "it is not to run");
     }
 
     #[test]
     fn a_guarded_instance_is_taken_over() {
         let (mut state, mut web) = lost();
         web.pending.guarded = Some(Epoch(1));
-        assert_eq!(reported(&mut state, &web, TIMEOUT), None);
+        assert_eq!(reported(&mut state, &web, WARNING_DELAY_SECS), None);
     }
 }

@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 
 use basalt_model::instance::{Instance, LiveStage, Move};
 use basalt_model::{ClusterState, Epoch, InstanceId, NodeId};
-use basalt_service::event::{EventHub, Happening};
+use basalt_service::event::{EventHub, LifecycleEvent};
 
 use crate::health::Heartbeats;
 use crate::metrics::FailoverMetrics;
@@ -19,7 +19,7 @@ use crate::metrics::FailoverMetrics;
 pub struct Takeovers {
     events: EventHub,
     metrics: FailoverMetrics,
-    under_way: BTreeMap<InstanceId, Takeover>,
+    in_progress: BTreeMap<InstanceId, Takeover>,
 }
 
 #[derive(Debug)]
@@ -35,33 +35,33 @@ struct Takeover {
 
 impl Takeovers {
     pub fn new(events: EventHub, metrics: FailoverMetrics) -> Self {
-        Takeovers { events, metrics, under_way: BTreeMap::new() }
+        Takeovers { events, metrics, in_progress: BTreeMap::new() }
     }
 
-    /// Another member was instructed to take the instance over from its owner.
+    /// Starts to track the failover of an instance.
     pub(super) fn begin(&mut self, instance: &Instance, heartbeats: &Heartbeats) {
         let Some((from, epoch)) = instance.placement.owner() else { return };
         let begun = Instant::now();
         let has_arrived = false;
         let new = || Takeover { from, epoch, begun, silence: heartbeats.silence(from), has_arrived };
-        self.under_way.entry(instance.id).or_insert_with(new);
+        self.in_progress.entry(instance.id).or_insert_with(new);
     }
 
-    /// Reports what has happened to the instances since.
+    /// Updates the tracked failovers from the state, and publishes their events and metrics.
     pub(super) fn follow(&mut self, view: &ClusterState, heartbeats: &Heartbeats) {
-        // A former leader may have decided about some.
+        // A former leader may have started some of the failovers.
         view.instances.unsettled().filter(|instance| is_lost(instance)).for_each(|i| self.begin(i, heartbeats));
-        let Takeovers { events, metrics, under_way } = self;
-        under_way.retain(|id, takeover| {
+        let Takeovers { events, metrics, in_progress } = self;
+        in_progress.retain(|id, takeover| {
             let Some(instance) = view.instances.get(id) else { return false };
             let Some((owner, epoch)) = instance.placement.owner() else { return false };
             if epoch == takeover.epoch {
-                // Otherwise its copy could not be used.
+                // Stop tracking a failover that was aborted because the copy could not be used.
                 return is_lost(instance);
             }
             if !std::mem::replace(&mut takeover.has_arrived, true) {
                 metrics.takeovers.inc();
-                events.lifecycle(happening(view, instance, [takeover.from, owner]));
+                events.lifecycle(failover_event(view, instance, [takeover.from, owner]));
             }
             if instance.settled() && instance.runs() {
                 metrics.downtime.observe((takeover.silence + takeover.begun.elapsed()).as_secs_f64());
@@ -70,9 +70,9 @@ impl Takeovers {
         });
     }
 
-    /// This member does not lead any more.
+    /// Stops tracking all failovers, because this member is no longer the leader.
     pub(super) fn forget(&mut self) {
-        self.under_way.clear();
+        self.in_progress.clear();
     }
 }
 
@@ -80,11 +80,11 @@ fn is_lost(instance: &Instance) -> bool {
     instance.placement.moving().and_then(Move::stage) == Some(LiveStage::Lost)
 }
 
-/// The event of any other move, which says that it was a failover.
-fn happening(view: &ClusterState, instance: &Instance, ends: [NodeId; 2]) -> Happening {
+/// Builds the lifecycle event of a move, with failover as its reason.
+fn failover_event(view: &ClusterState, instance: &Instance, ends: [NodeId; 2]) -> LifecycleEvent {
     let [from, to] = ends.map(|node| view.members.get(&node).map(|member| member.name.to_string()).unwrap_or_default());
     let context = [("reason", "failover".to_owned()), ("from", from), ("to", to)];
-    Happening {
+    LifecycleEvent {
         action: "instance-migrated".into(),
         source: format!("/1.0/instances/{}", instance.name),
         name: instance.name.to_string(),

@@ -38,9 +38,6 @@ impl Connection {
     }
 
     /// Returns the TLS credentials for both databases; `None` when none are configured.
-    ///
-    /// # Errors
-    /// The credentials cannot be read.
     pub fn tls(&self) -> Result<Option<Tls>, Error> {
         match (&self.ca, &self.certificate, &self.key) {
             (Some(ca), Some(certificate), Some(key)) => Tls::new(ca, certificate, key).map(Some),

@@ -14,17 +14,17 @@ use basalt_ovn::reconcile::{Pass, PassError, Reconciler, Refused};
 use basalt_ovn::topology::Desired;
 use uuid::Uuid;
 
-use super::{Connection, Findings, Outside, Refusals};
+use super::{Connection, Dependencies, Findings, Refusals};
 
 /// Minimum time between two transactions: changes in the meantime go into the next one.
-const GATHER: Duration = Duration::from_millis(250);
-/// Passes may use at most a tenth of one processor, but the pause between two of them never exceeds `LONGEST`.
-const SHARE: u32 = 10;
-const LONGEST: Duration = Duration::from_secs(2);
+const BATCH_INTERVAL: Duration = Duration::from_millis(250);
+/// Passes may use at most a tenth of one processor, but the pause between two of them never exceeds `MAX_PAUSE`.
+const PAUSE_FACTOR: u32 = 10;
+const MAX_PAUSE: Duration = Duration::from_secs(2);
 /// Pause after a conflict with another writer.
-const OUTRUN: Duration = Duration::from_millis(50);
+const CONFLICT_RETRY_DELAY: Duration = Duration::from_millis(50);
 /// Shorter outages of the database are not worth a warning, and responses wait for their end.
-const GRACE: Duration = Duration::from_secs(5);
+const OUTAGE_GRACE_PERIOD: Duration = Duration::from_secs(5);
 
 #[derive(Debug)]
 pub(super) struct Work {
@@ -33,9 +33,9 @@ pub(super) struct Work {
     reconciler: Reconciler,
     link: Option<Link>,
     /// Start of the current outage.
-    away: Option<Instant>,
+    outage_since: Option<Instant>,
     /// Whether to repeat the last pass at once.
-    again: bool,
+    retry_now: bool,
 }
 
 #[derive(Debug)]
@@ -50,53 +50,54 @@ impl Work {
     pub(super) fn new(owner: Uuid) -> Self {
         let desired = Desired::new(owner);
         let reconciler = Reconciler::new(owner);
-        Work { owner, desired, reconciler, link: None, away: None, again: false }
+        Work { owner, desired, reconciler, link: None, outage_since: None, retry_now: false }
     }
 
     /// Waits for a change of the database.
     pub(super) async fn changed(&self) {
         match &self.link {
-            Some(_) if self.again => {}
+            Some(_) if self.retry_now => {}
             Some(link) => link.northbound.changed(link.seen).await,
             None => std::future::pending().await,
         }
     }
 
     /// Runs one pass. Returns the minimum delay before the next one.
-    pub(super) async fn look(&mut self, outside: &Outside, view: &StateView, term: u64) -> Duration {
+    pub(super) async fn look(&mut self, dependencies: &Dependencies, view: &StateView, term: u64) -> Duration {
         let began = Instant::now();
         let mut found = Findings::new();
-        self.again = false;
-        let wrote = match self.pass(outside, view, term, &mut found).await {
+        self.retry_now = false;
+        let wrote = match self.pass(dependencies, view, term, &mut found).await {
             Ok(pass) => {
-                self.away = None;
-                count(outside, &pass);
-                let refusals = pass.refused.iter().flat_map(|refused| refuse(view, refused, &mut found)).collect();
-                outside.written.complete(view.version, refusals);
+                self.outage_since = None;
+                update_metrics(dependencies, &pass);
+                let refusals =
+                    pass.refused.iter().flat_map(|refused| record_refusals(view, refused, &mut found)).collect();
+                dependencies.written.complete(view.version, refusals);
                 pass.transactions > 0
             }
             Err(stopped) => {
                 self.stopped(&stopped, &mut found);
-                outside.written.interrupted(self.away.map(|since| (since + GRACE).into()));
+                dependencies.written.interrupted(self.outage_since.map(|since| (since + OUTAGE_GRACE_PERIOD).into()));
                 false
             }
         };
-        outside.findings.send_if_modified(|now| {
+        dependencies.findings.send_if_modified(|now| {
             let other = *now != found;
             *now = found;
             other
         });
-        let cost = (began.elapsed() * SHARE).min(LONGEST);
-        match (self.again, wrote) {
-            (true, _) => OUTRUN,
-            (false, true) => GATHER.max(cost),
+        let cost = (began.elapsed() * PAUSE_FACTOR).min(MAX_PAUSE);
+        match (self.retry_now, wrote) {
+            (true, _) => CONFLICT_RETRY_DELAY,
+            (false, true) => BATCH_INTERVAL.max(cost),
             (false, false) => cost,
         }
     }
 
     async fn pass(
         &mut self,
-        outside: &Outside,
+        dependencies: &Dependencies,
         view: &StateView,
         term: u64,
         found: &mut Findings,
@@ -108,9 +109,9 @@ impl Work {
             }
             return Ok(Pass::default());
         };
-        let northbound = self.northbound(outside, connection)?;
-        let _timer = outside.metrics.pass_seconds.start_timer();
-        outside.metrics.passes.inc();
+        let northbound = self.northbound(dependencies, connection)?;
+        let _timer = dependencies.metrics.pass_seconds.start_timer();
+        dependencies.metrics.passes.inc();
         if let Ok(snapshot) = northbound.snapshot() {
             self.desired.adapt(snapshot.northd);
         }
@@ -134,13 +135,17 @@ impl Work {
     }
 
     /// Returns the database that is configured now.
-    fn northbound(&mut self, outside: &Outside, connection: Connection) -> Result<Arc<dyn Northbound>, Error> {
+    fn northbound(
+        &mut self,
+        dependencies: &Dependencies,
+        connection: Connection,
+    ) -> Result<Arc<dyn Northbound>, Error> {
         let link = match self.link.take() {
             Some(link) if link.connection == connection => link,
             Some(_) | None => {
                 // Rows written to another database say nothing about this one.
                 self.reconciler = Reconciler::new(self.owner);
-                let northbound = outside.connect.open(&connection)?;
+                let northbound = dependencies.connect.open(&connection)?;
                 Link { connection, northbound, seen: None }
             }
         };
@@ -153,16 +158,17 @@ impl Work {
         match stopped {
             PassError::Conflict => {
                 tracing::debug!("the northbound database changed concurrently; trying again");
-                (self.again, self.away) = (true, None);
+                self.retry_now = true;
+                self.outage_since = None;
             }
             // Either the state is behind, which resolves itself, or another writer used this cluster's name in the
             // database, which an administrator has to know.
             PassError::Superseded { .. } | PassError::Plan(_) | PassError::Northbound(_) => {
-                let since = *self.away.get_or_insert_with(|| {
+                let since = *self.outage_since.get_or_insert_with(|| {
                     tracing::warn!(error = basalt_runtime::chain(stopped), "cannot reconcile OVN networks");
                     Instant::now()
                 });
-                if since.elapsed() >= GRACE {
+                if since.elapsed() >= OUTAGE_GRACE_PERIOD {
                     found.insert(cause(), basalt_runtime::chain(stopped));
                 }
             }
@@ -174,23 +180,23 @@ fn cause() -> Cause {
     Cause { kind: Kind::NorthboundUnreachable, project: None, entity: "/1.0".into(), node: None }
 }
 
-fn count(outside: &Outside, pass: &Pass) {
-    outside.metrics.transactions.inc_by(pass.transactions);
-    outside.metrics.refusals.inc_by(pass.refused.len() as u64);
+fn update_metrics(dependencies: &Dependencies, pass: &Pass) {
+    dependencies.metrics.transactions.inc_by(pass.transactions);
+    dependencies.metrics.refusals.inc_by(pass.refused.len() as u64);
     for (fault, rows) in &pass.repairs {
         tracing::info!(?fault, rows, "repaired logical network rows");
         let counter = match fault {
-            Fault::Missing => &outside.metrics.repairs.missing,
-            Fault::Altered => &outside.metrics.repairs.altered,
-            Fault::Reference => &outside.metrics.repairs.reference,
-            Fault::Surplus => &outside.metrics.repairs.surplus,
+            Fault::Missing => &dependencies.metrics.repairs.missing,
+            Fault::Altered => &dependencies.metrics.repairs.altered,
+            Fault::Reference => &dependencies.metrics.repairs.reference,
+            Fault::Surplus => &dependencies.metrics.repairs.surplus,
         };
         counter.inc_by(*rows);
     }
 }
 
 /// Adds a finding for each network that the database refused. Returns these networks.
-fn refuse(state: &ClusterState, refused: &Refused, found: &mut Findings) -> Refusals {
+fn record_refusals(state: &ClusterState, refused: &Refused, found: &mut Findings) -> Refusals {
     let mut refusals = Refusals::new();
     for unit in &refused.units {
         let number: Option<u32> = unit.strip_prefix("net").and_then(|text| text.parse().ok());

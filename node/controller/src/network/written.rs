@@ -1,4 +1,4 @@
-//! What the northbound database holds, as a version of the replicated state: responses to clients wait for it.
+//! Tracks which version of the replicated state the northbound database holds. Responses to clients wait for it.
 
 use std::collections::BTreeMap;
 

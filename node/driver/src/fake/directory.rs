@@ -14,7 +14,7 @@ pub(super) fn directory_error(directory: &Path, doing: &str, error: &io::Error) 
     Error::Host(format!("fake host in {}: {doing}: {error}", directory.display()))
 }
 
-/// The listener also opens it for writing, so that it never sees an end of file.
+/// Opens the wake-up FIFO. The listener also opens it for writing, so that it never sees an end of file.
 pub(super) fn open_wake(directory: &Path, listen: bool) -> io::Result<File> {
     let mut options = OpenOptions::new();
     options.write(true).read(listen);

@@ -136,7 +136,7 @@ impl FakeHost {
         Ok(found)
     }
 
-    /// The disks of a guest, each with what it is made from.
+    /// Returns the source of each of a guest's disks, by device.
     pub fn disks(&self, id: InstanceId) -> Result<BTreeMap<String, PathBuf>, Error> {
         Ok(self.slot(id)?.guest.map(|guest| guest.disks).unwrap_or_default())
     }
@@ -210,8 +210,11 @@ impl FakeHost {
     /// Makes `listener` the only receiver of events.
     pub(super) fn listen(self: &Arc<Self>, listener: mpsc::Sender<Event>) {
         let first = self.lock().listener.replace(listener).is_none();
-        let Some(directory) = self.directory.clone().filter(|_| first) else { return };
-        // Not in the thread: until the pipe is open, wake-ups are dropped.
+        if !first {
+            return;
+        }
+        let Some(directory) = self.directory.clone() else { return };
+        // Open the FIFO before spawning the thread: until it is open, wake-ups are dropped.
         let Ok(mut wake) = open_wake(&directory, true) else { return };
         let host = Arc::downgrade(self);
         // A thread, because read(2) blocks. It ends at the first wake-up after the host was dropped, and `Drop` sends

@@ -13,7 +13,7 @@ use crate::host::step;
 use crate::{Error, State, Stateful};
 
 const FILE: &str = "memory";
-/// How much memory all guests have, in bytes.
+/// Memory size of every fake guest, in bytes.
 const SIZE: u64 = 8 << 20;
 
 impl FakeHost {

@@ -27,11 +27,11 @@ pub(super) struct Guest {
     /// Sources of its disks, by device.
     #[serde(default)]
     pub(super) disks: BTreeMap<String, PathBuf>,
-    /// Source of a disk that it writes to, whatever its configuration says.
+    /// Source of a disk that the guest still writes to, regardless of its configuration.
     #[serde(default)]
     pub(super) unreleased: Option<PathBuf>,
     pub(super) ignores_stop: bool,
-    /// The directory of its engine on its volume, if it is a virtual machine.
+    /// The engine's state directory on the volume, for a virtual machine.
     #[serde(default)]
     #[serde(rename = "folder")]
     pub(super) directory: Option<PathBuf>,

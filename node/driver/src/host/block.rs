@@ -1,4 +1,4 @@
-//! The disks of the host that a directory or file lies on.
+//! Finds the host's disks that hold a directory or file.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -11,15 +11,15 @@ use rustix::fs::{AtFlags, CWD, StatxFlags, major, minor, statx};
 /// Major and minor number of a block device.
 pub type BlockDevice = (u32, u32);
 
-/// Returns the disks that `path` lies on or, if it is a block device itself, belongs to. The kernel limits the use of
-/// whole disks, not of partitions.
+/// Returns the disks that hold `path` or, if it is a block device, that it belongs to. The kernel applies I/O limits to
+/// whole disks, not to partitions.
 ///
 /// # Errors
 /// There is no such disk: the file system is remote, in memory, or ZFS.
 pub fn disks_of(path: &Path) -> io::Result<BTreeSet<BlockDevice>> {
     let found = fs::metadata(path)?;
     let device = if found.file_type().is_block_device() { found.rdev() } else { found.dev() };
-    // The files of btrfs, for example, do not have the number of its disk.
+    // Files on Btrfs, for example, have an anonymous device number instead of their disk's.
     let devices = if major(device) == 0 { devices_of_mount(path)? } else { vec![(major(device), minor(device))] };
     devices.into_iter().map(whole_disk).collect()
 }
@@ -34,7 +34,7 @@ fn whole_disk((major, minor): BlockDevice) -> io::Result<BlockDevice> {
     parse(&disk).ok_or_else(|| io::Error::other(format!("{disk:?} is not a disk device number")))
 }
 
-/// Returns the devices of a file system whose files do not have their number.
+/// Returns the block devices of a file system whose files have an anonymous device number.
 fn devices_of_mount(path: &Path) -> io::Result<Vec<BlockDevice>> {
     block_in_place(|| {
         let id = statx(CWD, path, AtFlags::empty(), StatxFlags::MNT_ID)?.stx_mnt_id;
@@ -43,7 +43,7 @@ fn devices_of_mount(path: &Path) -> io::Result<Vec<BlockDevice>> {
         if kind != "btrfs" {
             return Err(io::Error::other(format!("its file system ({kind}) is not on a disk of its own")));
         }
-        // Not with its kind: callers would think that the directory is missing.
+        // Drop the error kind: with `NotFound`, callers would assume that the directory is missing.
         let found =
             std::fs::metadata(source).map_err(|error| io::Error::other(format!("its disk {source}: {error}")))?;
         let device = found.rdev();

@@ -53,11 +53,11 @@ impl Layout {
         if let Some((mount, controllers)) = &mut layout.v2 {
             let names = fs::read_to_string(mount.join("cgroup.controllers"))?;
             controllers.extend(names.split_whitespace().map(str::to_owned));
-            // The root has no such file.
+            // The root group has no such file, so look in its children.
             let has_limit = |group: std::fs::DirEntry| fs::exists(group.path().join("memory.swap.max"));
             layout.limits_swap = fs::read_dir(mount)?.flatten().any(has_limit);
             if !layout.v1.is_empty() {
-                // LXC sets no limits on version 2 while version 1 is mounted, too, and only its guests have this one.
+                // LXC sets no version 2 limits on a hybrid host, and only LXC guests use the `hugetlb` controller.
                 controllers.remove("hugetlb");
             }
         }

@@ -20,7 +20,7 @@ pub fn send(sender: UnixStream, sockets: &[OwnedFd]) -> io::Result<()> {
         let message = SendAncillaryMessage::ScmRights(&batch);
         let mut space = vec![MaybeUninit::<u8>::uninit(); message.size()];
         let mut control = SendAncillaryBuffer::new(&mut space);
-        // The space is made for it.
+        // Cannot fail: the buffer was sized for this message.
         control.push(message);
         // Does not wait for the receiver: the kernel stores more of these short messages than a proxy needs.
         sendmsg(&sender, &[IoSlice::new(&[0])], &mut control, SendFlags::empty())?;
@@ -29,7 +29,7 @@ pub fn send(sender: UnixStream, sockets: &[OwnedFd]) -> io::Result<()> {
     Ok(())
 }
 
-/// Takes all sockets, in their order.
+/// Receives all sockets, in the order in which they were sent.
 pub fn receive(stream: impl AsFd) -> io::Result<Vec<OwnedFd>> {
     let mut sockets = Vec::new();
     loop {

@@ -30,7 +30,7 @@ impl Process {
         Process::find(self.pid) == Some(self)
     }
 
-    /// Whether the process waits for something.
+    /// Whether the process is in interruptible sleep (state `S`).
     pub fn sleeps(self) -> bool {
         let stat = read(self.pid, "stat").unwrap_or_default();
         parse_stat(&stat) == Some(('S', self.since))
@@ -116,7 +116,7 @@ impl Process {
         depth(self.pid)
     }
 
-    /// Whether a child in a nested pid namespace has ended, but was not waited for yet.
+    /// Whether a child in a nested pid namespace is a zombie.
     pub fn has_zombie_inside(self) -> bool {
         let outside = depth(self.pid);
         self.children().into_iter().any(|pid| Process::find(pid).is_none() && depth(pid) > outside)

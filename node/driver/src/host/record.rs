@@ -43,7 +43,8 @@ pub struct Run {
 }
 
 impl Run {
-    /// The record of a start in progress. That of a reboot is a copy of the record of the start before.
+    /// Converts the content of `starting.json` to a start in progress. After a reboot, it is a copy of the previous
+    /// start.
     fn in_progress(self) -> Self {
         let Run { last: Some(last), starting: None } = self else { return self };
         let starting = Some(Starting { start: last.start, boot: last.boot.clone() });
@@ -98,7 +99,7 @@ impl Directory {
     /// `None` if the file was lost or truncated by a host crash: running processes must then be searched for.
     pub fn run(&self) -> io::Result<Option<Run>> {
         let reboot = self.file("reboot.json");
-        // Each look at a guest comes here, and a rename costs more than this even if there is nothing to rename.
+        // This runs at every inspection, and even a failing rename costs more than the existence check.
         if fs::exists(&reboot) {
             ignore_missing(fs::rename(reboot, self.file("starting.json")))?;
         }
@@ -117,7 +118,7 @@ impl Directory {
 
     /// Whether a start is in progress, or was interrupted. Costs less than [`Self::run`].
     pub fn is_starting(&self) -> io::Result<bool> {
-        // In this order, as the first becomes the second.
+        // Check in this order, because `reboot.json` is renamed to `starting.json`.
         Ok(fs::try_exists(self.file("reboot.json"))? || fs::try_exists(self.file("starting.json"))?)
     }
 
@@ -158,7 +159,7 @@ impl Directory {
         }
     }
 
-    /// Removes the directory, its stamp last: until then a repeated destroy finds the rest.
+    /// Removes the directory. The stamp is removed last, so that a repeated destroy still finds the instance.
     pub fn remove(&self) -> io::Result<()> {
         let entries = match fs::read_dir(&self.0) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
@@ -193,7 +194,7 @@ fn read<T: DeserializeOwned>(path: &Path) -> io::Result<Option<T>> {
 fn replace_without_sync(path: &Path, bytes: &[u8]) -> io::Result<()> {
     block_in_place(|| {
         let next = path.with_extension("next");
-        // Every user can traverse the directory, and a container's configuration has its environment.
+        // Mode 0600: every user can traverse the directory, and a container's config includes its environment.
         let mut file = std::fs::File::options().write(true).create(true).truncate(true).mode(0o600).open(&next)?;
         io::Write::write_all(&mut file, bytes)?;
         std::fs::rename(&next, path)

@@ -1,7 +1,7 @@
-//! Sockets on which the guests of one engine call this process: one for each guest, which is how it is known.
+//! Sockets on which the guests of one engine call this process. Each guest has its own socket, which identifies it.
 //!
-//! A guest outlives this process. The next one puts its own socket at the same place, so the guest must see the directory, not
-//! just the socket.
+//! A guest outlives this process. The next process creates a new socket at the same path, so the guest must mount the
+//! directory, not just the socket.
 
 use std::collections::BTreeMap;
 use std::fs::{File, Permissions};
@@ -22,12 +22,12 @@ use crate::calls::Call;
 
 /// Connections that one guest may have at a time. More wait in the kernel.
 pub const PLACES: usize = 16;
-/// Calls of all guests that nobody has taken up yet.
-const WAITING: usize = 64;
-/// Name of a socket that is not in place yet, in the guest's runtime directory.
-const NEXT: &str = "calls.next";
+/// Capacity of the queue of accepted calls, for all guests together.
+const CALL_QUEUE_CAPACITY: usize = 64;
+/// Temporary name of a new socket, in the guest's runtime directory.
+const TEMPORARY_NAME: &str = "calls.next";
 /// How long to wait after a connection could not be accepted, as when too many files are open.
-const RETRY: Duration = Duration::from_secs(1);
+const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The sockets of one engine.
 #[derive(Debug)]
@@ -39,18 +39,18 @@ pub struct Sockets {
 
 impl Default for Sockets {
     fn default() -> Self {
-        let (sender, receiver) = mpsc::channel(WAITING);
+        let (sender, receiver) = mpsc::channel(CALL_QUEUE_CAPACITY);
         Sockets { sender, receiver: Mutex::new(Some(receiver)), listeners: Mutex::default() }
     }
 }
 
 impl Sockets {
-    /// Returns what arrives on all sockets. It can be taken once.
+    /// Returns the calls from all sockets. The receiver can be taken only once.
     pub fn calls(&self) -> Option<mpsc::Receiver<Call>> {
         self.receiver.lock().unwrap_or_else(PoisonError::into_inner).take()
     }
 
-    /// Where an engine has connections from elsewhere, they join those of the sockets here.
+    /// Returns a sender with which an engine adds calls that arrive by other means.
     pub fn sender(&self) -> mpsc::Sender<Call> {
         self.sender.clone()
     }
@@ -70,7 +70,7 @@ impl Sockets {
         Ok(())
     }
 
-    /// Listens no longer. The socket stays, for the caller to remove.
+    /// Stops listening. The caller must remove the socket file.
     pub fn close(&self, id: InstanceId) {
         self.listeners().remove(&id);
     }
@@ -82,15 +82,15 @@ impl Sockets {
 
 fn bind(directory: &Path, path: &Path, [user, group]: [u32; 2]) -> io::Result<UnixListener> {
     block_in_place(|| {
-        // Addresses of sockets are short, unlike paths.
+        // Bind through the directory's descriptor, because socket addresses are limited to 108 bytes.
         let opened = File::open(directory)?;
-        let next = PathBuf::from(format!("/proc/self/fd/{}/{NEXT}", opened.as_raw_fd()));
+        let next = PathBuf::from(format!("/proc/self/fd/{}/{TEMPORARY_NAME}", opened.as_raw_fd()));
         ignore_missing(std::fs::remove_file(&next))?;
         let listener = Listener::bind(&next)?;
         listener.set_nonblocking(true)?;
         std::fs::set_permissions(&next, Permissions::from_mode(0o600))?;
         lchown(&next, Some(user), Some(group))?;
-        std::fs::rename(directory.join(NEXT), path)?;
+        std::fs::rename(directory.join(TEMPORARY_NAME), path)?;
         UnixListener::from_std(listener)
     })
 }
@@ -106,7 +106,7 @@ async fn accept(listener: UnixListener, id: InstanceId, calls: mpsc::Sender<Call
             }
             Err(error) => {
                 tracing::warn!(instance = %id, %error, "cannot accept a call of the guest");
-                tokio::time::sleep(RETRY).await;
+                tokio::time::sleep(RETRY_INTERVAL).await;
             }
         }
     }

@@ -1,7 +1,7 @@
 //! Waits for guests to end: one task per guest, on a pidfd of its monitor.
 //!
-//! The monitor ends after its guest and after cleaning up, also when the guest reboots: then another one follows soon.
-//! If the monitor was killed, the guest's init may be left, and is waited for as well.
+//! The monitor exits after its guest and its cleanup. That includes a reboot, after which a new monitor starts. If the
+//! monitor was killed, the guest's init may survive, so the task waits for it too.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -52,7 +52,7 @@ impl Watcher {
                     None => Ok(()),
                 }
             };
-            // Neither arm loses anything: an ended process stays ended.
+            // Both arms are cancel-safe.
             let ended: std::io::Result<()> = tokio::select! {
                 () = shutdown.cancelled() => return,
                 ended = ended => ended,

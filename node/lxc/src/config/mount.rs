@@ -20,23 +20,24 @@ pub(super) fn disk_entry(directory: &Path, guest: &GuestSpec, disk: &Disk) -> Re
     Ok(mount(&staged::source(directory, disk)?, &inside(guest, &disk.device, path)?, &options))
 }
 
-/// The line for a device file, which lies at `source`. It looks like that of a disk, and is changed like one.
+/// The line for a device file at `source`. It has the same form as a disk's, and is hot-plugged in the same way.
 pub(super) fn file_entry(guest: &GuestSpec, source: &Path, file: &DeviceFile) -> Result<String, Error> {
     Ok(mount(source, &inside(guest, &file.device, &file.path)?, "rbind,create=file"))
 }
 
-/// Returns a path of the guest as LXC takes it: without links.
+/// Resolves the symbolic links in a guest path, as LXC requires.
 fn inside(guest: &GuestSpec, device: &str, path: &str) -> Result<String, Error> {
     let root = &guest.container()?.root.path;
     let place = links::follow(root, Path::new(path));
     if place.parent().is_none() || path.split('/').any(|part| part == "..") {
         return Err(Error::Unsupported(format!("device {device}: path {path:?}")));
     }
-    // LXC mounts disks with translated owners after all others.
+    // LXC mounts id-mapped disks after all others.
     let is_last = guest.disks.iter().any(|disk| disk.device == device && is_shifted(guest, disk));
     let covers = |disk: &&Disk| {
-        let other = disk.path.as_ref().filter(|_| !is_last && is_shifted(guest, disk));
-        other.is_some_and(|other| place.starts_with(links::follow(root, Path::new(other))))
+        !is_last
+            && is_shifted(guest, disk)
+            && disk.path.as_ref().is_some_and(|other| place.starts_with(links::follow(root, Path::new(other))))
     };
     match guest.disks.iter().find(covers) {
         Some(Disk { device: other, .. }) => Err(Error::Unsupported(format!(
@@ -47,7 +48,7 @@ fn inside(guest: &GuestSpec, device: &str, path: &str) -> Result<String, Error> 
     }
 }
 
-/// Whether the owners of its files are translated. The users of a privileged container are those of the host.
+/// Whether the disk needs an id-mapped mount. A privileged container has the host's IDs, and never does.
 fn is_shifted(guest: &GuestSpec, disk: &Disk) -> bool {
     disk.options.shift && guest.container().is_ok_and(|container| container.id_map.is_some())
 }

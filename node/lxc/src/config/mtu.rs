@@ -1,13 +1,13 @@
 //! The MTU of an interface on a bridge.
 //!
-//! Unless somebody has set it, the kernel gives a bridge the lowest MTU of its ports. LXC sets the MTU of an interface
-//! on both of its ends, so that of one guest would apply to the host and to all others on the bridge. Therefore LXC gives
-//! both ends that of the bridge, and a hook sets the guest's.
+//! Unless its MTU was set explicitly, a bridge takes the lowest MTU of its ports. LXC sets an interface's MTU on both
+//! veth ends, so one guest's MTU would affect the host and all other guests on the bridge. Therefore LXC gives both
+//! ends the bridge's MTU, and a hook then sets the guest's.
 
 const BEGIN: &str = "/bin/sh -ec 'set -- ";
 const END: &str = "' #";
 
-/// Returns the hook for an interface `name` of the guest, whose other end is `port`.
+/// Returns the hook for the guest's interface `name`, whose host end is `port`.
 pub(crate) fn hook(port: &str, name: &str, mtu: u32) -> String {
     // A port with a lower MTU than the guest's end would drop the guest's packets. `#` hides the arguments that LXC
     // appends.

@@ -15,11 +15,13 @@ pub(super) fn network(out: &mut Config, n: usize, nic: &Nic, context: &GuestCont
     if let Attachment::Ipvlan(shared, addresses) = &nic.attachment
         && let Some(release) = ipvlan::release(shared, addresses)
     {
-        // What is left if LXC's own process was killed.
+        // Removes the routes and proxy entries that remain if LXC's monitor was killed.
         out.set("lxc.hook.pre-start", &release)?;
     }
     let is_port = matches!(nic.attachment, Attachment::Bridge(_) | Attachment::Vlans(..));
-    if let Some(own) = nic.mtu.filter(|_| is_port) {
+    if let Some(own) = nic.mtu
+        && is_port
+    {
         check_shell_safe(nic, &[&nic.host_name, &nic.name])?;
         out.set("lxc.hook.start-host", &mtu::hook(&nic.host_name, &nic.name, own))?;
     }
@@ -90,7 +92,7 @@ pub(super) fn network(out: &mut Config, n: usize, nic: &Nic, context: &GuestCont
     }
 }
 
-/// Settings with which LXC adds routes and addresses on both ends, and answers for the addresses on the parent.
+/// Returns the settings with which LXC adds routes and addresses on both ends, and proxy ARP/NDP entries on the parent.
 fn routes(host: &str, routed: &Routed) -> Vec<(String, String)> {
     let mut lines = vec![("veth.mode".to_owned(), "router".to_owned())];
     if let Some(parent) = &routed.parent {
@@ -99,7 +101,7 @@ fn routes(host: &str, routed: &Routed) -> Vec<(String, String)> {
     let mut next_hops = Vec::new();
     let mut answers = Vec::new();
     for (ip, gateway) in &routed.addresses {
-        // The same addresses on every host.
+        // The next hops are link-local addresses, the same on every host.
         let (family, length, next_hop, flag) = match ip {
             IpAddr::V4(_) => (4, 32, "169.254.0.1", ""),
             IpAddr::V6(_) => (6, 128, "fe80::1", " nodad"),
@@ -114,12 +116,12 @@ fn routes(host: &str, routed: &Routed) -> Vec<(String, String)> {
         }
     }
     if !next_hops.is_empty() {
-        // LXC only answers for the next hops, which takes up to a second, and needs a route to them. `#` hides the
-        // arguments that it appends.
+        // LXC only adds proxy entries for the next hops, which answer after up to a second and need a route. So assign
+        // the addresses to the host end. `#` hides the arguments that LXC appends.
         lines.push(("script.up".into(), format!("/bin/sh -c '{}' #", next_hops.join(" && "))));
     }
     if !answers.is_empty() {
-        // LXC 5.0 tries to stop answering for the addresses, and fails.
+        // LXC 5.0 fails to remove the proxy entries itself.
         lines.push(("script.down".into(), format!("/bin/sh -c '{}' #", answers.join("; "))));
     }
     lines
@@ -135,9 +137,9 @@ fn check_shell_safe(nic: &Nic, names: &[&str]) -> Result<(), Error> {
     }
 }
 
-/// The hook that registers a new interface with a userspace switch, each time before the guest's init runs. A guest
-/// must be able to reboot even while the switch is down: the switch takes the interface once it is back. The interface
-/// is brought up once more at the end: a switch that took it while LXC brought it up may have undone that.
+/// Returns the hook that registers a new interface with a userspace switch, each time before the guest's init runs. It
+/// never fails, so that a guest can reboot while the switch is down: the switch attaches the interface once it is back.
+/// It finally brings the interface up again, because a switch that attached it concurrently may have reset that flag.
 fn registration_hook(nic: &Nic, to: &SwitchPort) -> Result<String, Error> {
     let host = &nic.host_name;
     let bridge = &to.bridge;
@@ -152,7 +154,7 @@ fn registration_hook(nic: &Nic, to: &SwitchPort) -> Result<String, Error> {
     let register = format!("{switch} --if-exists del-port {host}; {switch} --may-exist add-port {bridge} {host}");
     let id = |key: &&str| format!("\"external_ids:{key}=\\\"{}\\\"\"", to.port);
     let ids = to.keys.iter().map(id).collect::<Vec<_>>().join(" ");
-    // A shell of its own, as LXC's accepts only a program here. `#` hides the arguments that LXC appends.
+    // Use a separate shell, as LXC accepts only a program here. `#` hides the arguments that LXC appends.
     Ok(format!(
         "/bin/sh -c '{fill_checksums}; {register} -- set interface {host} {ids}; /sbin/ip link set dev {host} up; :' #"
     ))

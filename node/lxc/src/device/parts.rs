@@ -1,4 +1,4 @@
-//! A config, cut into the parts that a running guest follows by itself, or keeps as they were.
+//! Splits an LXC config into parts that are updated independently in a running guest.
 
 use std::borrow::Cow;
 use std::collections::BTreeSet;
@@ -8,9 +8,9 @@ use crate::cgroup::Setting;
 use crate::config::{DEVICE, PROXY, RAW, mtu};
 use crate::proxy::Proxy;
 
-/// Runs as the guest starts: to connect the interface after it, or to set weights.
+/// Key of the start hook, which connects the following interface or sets the weights.
 const HOOK: &str = "lxc.hook.start-host";
-/// Keys of control files have one of these before the name of the file.
+/// Key prefixes of cgroup control files.
 const CONTROL: [&str; 2] = ["lxc.cgroup2.", "lxc.cgroup."];
 
 /// The option of a mount that may fail.
@@ -19,7 +19,7 @@ const OPTIONAL: &str = ",optional";
 /// A device with its lines of a config.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Entry {
-    /// Name in the instance's configuration. Earlier releases did not write it down.
+    /// Name in the instance's configuration. Earlier releases did not record it.
     name: Option<String>,
     pub(crate) device: Device,
     pub(crate) lines: Vec<String>,
@@ -28,11 +28,11 @@ pub(crate) struct Entry {
 /// The lines of a config.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct Parts {
-    /// All that a guest gets only when it starts, except for those of `raw`.
+    /// Lines that take effect only at a start, other than `raw`.
     start: Vec<String>,
     pub(crate) devices: Vec<Entry>,
     pub(crate) limits: Vec<String>,
-    /// Those of the user, in `raw.lxc`.
+    /// The user's lines from `raw.lxc`.
     raw: Vec<String>,
 }
 
@@ -47,9 +47,8 @@ impl Entry {
         self.name.as_deref().map_or_else(|| self.device.place(), Cow::Borrowed)
     }
 
-    /// Returns what a guest that keeps the device gets again when it reboots, even if the host no longer has the
-    /// underlying resource. `exists` returns whether the host has an interface. `None` if the guest has lost the device
-    /// too.
+    /// Adapts a device that the guest keeps, so that a reboot succeeds even if the host no longer has the underlying
+    /// resource. `exists` returns whether the host has an interface. `None` if the guest has lost the device too.
     pub(crate) fn kept(mut self, exists: impl Fn(&str) -> bool) -> Option<Self> {
         let lines = self.lines.iter_mut();
         match &mut self.device {
@@ -63,12 +62,14 @@ impl Entry {
                 if has_lost_link && interface.kind == Kind::Macvlan {
                     return None;
                 }
-                // It was on a bridge, and is on no network now.
+                // The interface's bridge is gone, so it is now attached to no network.
                 interface.loose |= has_lost_link;
-                for line in lines.filter(|_| has_lost_link) {
-                    let link = numbered(line).filter(|(_, setting)| is_link(setting));
-                    if let Some(number) = link.map(|(number, _)| number) {
-                        *line = format!("lxc.net.{number}.veth.mode = bridge");
+                if has_lost_link {
+                    for line in lines {
+                        let link = numbered(line).filter(|(_, setting)| is_link(setting));
+                        if let Some(number) = link.map(|(number, _)| number) {
+                            *line = format!("lxc.net.{number}.veth.mode = bridge");
+                        }
                     }
                 }
             }
@@ -81,7 +82,7 @@ impl Entry {
 impl Parts {
     pub(crate) fn of(config: &str) -> Self {
         let mut parts = Parts::default();
-        // They stand before the device that they are for.
+        // The name comment and the hook precede their device.
         let mut name = None;
         let mut hook = None;
         let mut lines = config.lines();
@@ -106,9 +107,10 @@ impl Parts {
                     if let Some(hook) = &hook {
                         own.insert(0, format!("{HOOK} = {hook}"));
                     }
-                    // Earlier releases had LXC set it.
+                    // The MTU comes from the hook. Configs of earlier releases have LXC's `mtu` key instead.
                     let mtu = hook.as_deref().and_then(mtu::of_hook).map(str::to_owned);
-                    let hook = hook.take().filter(|_| mtu.is_none());
+                    let hook = hook.take();
+                    let hook = if mtu.is_none() { hook } else { None };
                     Some(Device::Interface(Interface { mtu, hook, ..new }))
                 }
                 ("lxc.mount.entry", None) => disk(value).map(Device::Disk),
@@ -123,7 +125,7 @@ impl Parts {
                 None => parts.start.append(&mut own),
             }
         }
-        // No interface follows.
+        // A hook that no interface follows sets the weights.
         parts.limits.extend(hook.map(|hook| format!("{HOOK} = {hook}")));
         parts.raw = lines.map(str::to_owned).collect();
         parts
@@ -145,21 +147,21 @@ impl Parts {
         self.devices.iter().filter(needs_name).any(|entry| entry.name.is_none())
     }
 
-    /// Takes what applies only at a start from `held`.
-    pub(crate) fn keep_start(&mut self, held: &Parts) {
-        self.start.clone_from(&held.start);
-        self.raw.clone_from(&held.raw);
-        // Every privileged guest has these. Those for devices of its own have names.
+    /// Keeps the start-only settings of `current`.
+    pub(crate) fn keep_start(&mut self, current: &Parts) {
+        self.start.clone_from(&current.start);
+        self.raw.clone_from(&current.raw);
+        // Unnamed rules are the defaults of every privileged guest. Rules for its own devices have names.
         let is_general = |entry: &Entry| entry.name.is_none() && matches!(entry.device, Device::Rule(_));
         self.devices.retain(|entry| !is_general(entry));
-        self.devices.extend(held.devices.iter().filter(|entry| is_general(entry)).cloned());
+        self.devices.extend(current.devices.iter().filter(|entry| is_general(entry)).cloned());
     }
 
-    /// Takes the `refused` limits from `held`, which may have none.
-    pub(crate) fn keep_limits(&mut self, held: &Parts, refused: &[Setting]) {
+    /// Reverts the `refused` limits to their values in `current`, or removes them if it has none.
+    pub(crate) fn keep_limits(&mut self, current: &Parts, refused: &[Setting]) {
         let is_refused = |line: &String| refused.iter().any(|setting| is_for(line, setting));
         self.limits.retain(|line| !is_refused(line));
-        self.limits.extend(held.limits.iter().filter(|line| is_refused(line)).cloned());
+        self.limits.extend(current.limits.iter().filter(|line| is_refused(line)).cloned());
     }
 
     /// Returns the config.
@@ -169,7 +171,7 @@ impl Parts {
         for entry in &self.devices {
             lines.extend(entry.name.iter().map(|name| format!("{DEVICE} = {name}")));
             let own = entry.lines.iter().find_map(|line| numbered(line)).map(|(number, _)| number);
-            // Lines of the user may add to an interface by its number.
+            // Keep the number if possible: lines of `raw.lxc` may refer to it.
             let is_free = |number: &usize| !numbers.contains(number);
             let number = own.and_then(|own| std::iter::once(own).chain(0..).find(is_free)).unwrap_or_default();
             if own.is_some() {
@@ -183,7 +185,7 @@ impl Parts {
         if numbers.is_empty() {
             lines.push("lxc.net.0.type = empty".to_owned());
         }
-        // After the interfaces: the hook among them is for none.
+        // Limits follow the interfaces, so that the hook for weights is not parsed as an interface's hook.
         lines.extend(self.limits.iter().cloned());
         if !self.raw.is_empty() {
             lines.push(RAW.to_owned());

@@ -97,7 +97,7 @@ fn interfaces_that_only_lxc_sets_up_wait_for_the_next_start() {
     let shared = of_config(shared);
     let [Device::Interface(interface)] = &shared[..] else { panic!("{shared:?}") };
     assert!(shared[0].waits_for_start() && !interface.is_bridged());
-    assert_eq!(interface.answered(), ["192.0.2.5".parse::<IpAddr>().unwrap()]);
+    assert_eq!(interface.proxied_addresses(), ["192.0.2.5".parse::<IpAddr>().unwrap()]);
 }
 
 #[test]
@@ -114,25 +114,25 @@ fn a_privileged_container_gains_and_loses_rules() {
 
 #[test]
 fn the_position_of_an_interface_does_not_matter() {
-    let held = entries(CONFIG);
+    let current = entries(CONFIG);
     let moved = entries(&CONFIG.replace("net.0.", "net.7."));
-    assert_eq!(changes(&held, &moved), (vec![], vec![]));
+    assert_eq!(changes(&current, &moved), (vec![], vec![]));
     let changed = entries(&CONFIG.replace("link = br0", "link = br5"));
-    assert_eq!(changes(&held, &changed), (vec![&held[0]], vec![&changed[0]]));
+    assert_eq!(changes(&current, &changed), (vec![&current[0]], vec![&changed[0]]));
 }
 
 #[test]
 fn an_interface_stays_when_only_the_host_changes() {
     let logical = CONFIG.replace("lxc.net.1.script.up", "lxc.net.1.script.down");
-    let held = entries(&logical);
+    let current = entries(&logical);
     let text = |from: &str, to: &str| entries(&logical.replace(from, to));
     for same in [text("mtu = 1400", "mtu = 1442"), text("lxc.hook.start-host", "lxc.hook.start")] {
-        assert_ne!(held, same);
-        assert_eq!(changes(&held, &same), (vec![], vec![]));
-        assert_eq!(changes(&same, &held), (vec![], vec![]));
+        assert_ne!(current, same);
+        assert_eq!(changes(&current, &same), (vec![], vec![]));
+        assert_eq!(changes(&same, &current), (vec![], vec![]));
     }
     for other in [text("'register'", "'register elsewhere'"), text("00:02", "00:03"), text("bst2", "bst3")] {
-        assert_eq!(changes(&held, &other), (vec![&held[1]], vec![&other[1]]));
+        assert_eq!(changes(&current, &other), (vec![&current[1]], vec![&other[1]]));
     }
     let loose = "lxc.net.0.type = veth\nlxc.net.0.veth.mode = bridge\nlxc.net.0.mtu = 1400\n";
     let (loose, smaller) = (entries(loose), entries(&loose.replace("1400", "1300")));
@@ -174,9 +174,9 @@ fn disk_line(name: &str, source: &str, path: &str, option: &str) -> String {
 #[test]
 fn disks_below_a_changed_one_are_mounted_again() {
     let [a, below, beside] = ["a", "a/b", "ab"].map(|path| disk_line(path, "/srv", path, ""));
-    let held = entries(&[&*a, &*below, &*beside].concat());
+    let current = entries(&[&*a, &*below, &*beside].concat());
     let wanted = entries(&[&*disk_line("a", "/srv", "a", ",ro"), &*below, &*beside].concat());
-    assert_eq!(changes(&held, &wanted), (vec![&held[0], &held[1]], vec![&wanted[0], &wanted[1]]));
+    assert_eq!(changes(&current, &wanted), (vec![&current[0], &current[1]], vec![&wanted[0], &wanted[1]]));
 }
 
 #[test]
@@ -202,10 +202,10 @@ fn a_guest_keeps_what_it_has_of_a_device_that_fails() {
         format!("# device = {name}\n{line}.type = veth\n{line}.link = {bridge}\n{line}.name = {name}\n")
     };
     let disk = |path: &str, source: &str| disk_line("data", source, path, "");
-    let held = Parts::of(&[nic("eth0", 0, "br0"), disk("mnt/b", "/old")].concat());
+    let current = Parts::of(&[nic("eth0", 0, "br0"), disk("mnt/b", "/old")].concat());
     let other = disk_line("other", "/srv", "mnt", "");
     let mut wanted = Parts::of(&[nic("eth0", 0, "br1"), nic("eth1", 1, "br1"), disk("b", "/new"), other].concat());
-    wanted.devices = target(&held.devices, &wanted.devices, |name| ["eth0", "data"].contains(&name));
+    wanted.devices = target(&current.devices, &wanted.devices, |name| ["eth0", "data"].contains(&name));
     let text = wanted.text();
     for kept in ["lxc.net.0.link = br0\n", "lxc.net.1.link = br1\n", " mnt none ", " mnt/b none "] {
         assert!(text.contains(kept), "{kept} in {text}");
@@ -240,9 +240,9 @@ fn what_the_host_has_lost_does_not_prevent_a_reboot() {
 fn a_guest_keeps_refused_limits() {
     let limits = Limits { memory: Some(1 << 20), processes: Some(9), ..Limits::default() };
     let settings = settings(&limits, &unified()).unwrap();
-    let held = Parts::of("lxc.cgroup2.memory.max = 5\nlxc.cgroup2.pids.max = 5\n");
+    let current = Parts::of("lxc.cgroup2.memory.max = 5\nlxc.cgroup2.pids.max = 5\n");
     let mut parts = Parts::of("lxc.cgroup2.memory.max = 1048576\nlxc.cgroup2.pids.max = 9\n");
-    parts.keep_limits(&held, &settings[1..]);
+    parts.keep_limits(&current, &settings[1..]);
     assert_eq!(parts.limits, ["lxc.cgroup2.memory.max = 1048576", "lxc.cgroup2.pids.max = 5"]);
     parts.keep_limits(&Parts::default(), &settings[..1]);
     assert_eq!(parts.limits, ["lxc.cgroup2.pids.max = 5"], "it had none");
@@ -251,10 +251,10 @@ fn a_guest_keeps_refused_limits() {
 #[test]
 fn a_guest_keeps_what_it_started_with() {
     let rules = "lxc.cgroup2.devices.deny = a\nlxc.cgroup2.devices.allow = c 1:3 rwm\n";
-    let held = Parts::of(&[rules, "# raw.lxc\nlxc.tty.max = 3\n"].concat());
+    let current = Parts::of(&[rules, "# raw.lxc\nlxc.tty.max = 3\n"].concat());
     let mut parts = Parts::of("lxc.idmap = u 0 1000000 65536\n# raw.lxc\nlxc.tty.max = many\n");
-    parts.keep_start(&held);
-    assert_eq!(parts, held, "it would reboot without any device");
+    parts.keep_start(&current);
+    assert_eq!(parts, current, "it would reboot without any device");
 }
 
 #[test]

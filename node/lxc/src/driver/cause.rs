@@ -9,10 +9,10 @@ use basalt_model::keys::instance::{
 
 use crate::{device_file, staged};
 
-/// What the user calls the things that LXC's log names.
+/// Maps names in LXC's log to the user's devices and keys.
 #[derive(Debug, Default)]
 pub(super) struct Terms {
-    /// Parts of errors, and what each of them means.
+    /// Fragments of LXC's error messages, each with its explanation.
     known: Vec<(String, String)>,
     architecture: String,
     /// Keys that can keep a guest from starting in ways that LXC does not explain.
@@ -56,7 +56,7 @@ impl Terms {
     }
 }
 
-/// `raw` says that the configuration has lines of its own for LXC.
+/// Returns the low-level keys that may have caused a failure. `raw` means that `raw.lxc` is set.
 fn suspects(LowLevel { syscalls, apparmor, .. }: &LowLevel, raw: bool) -> Vec<&'static str> {
     let calls = match syscalls {
         Syscalls::Deny { more, .. } => (!more.is_empty()).then_some(SECURITY_SYSCALLS_DENY.name()),
@@ -69,7 +69,7 @@ fn suspects(LowLevel { syscalls, apparmor, .. }: &LowLevel, raw: bool) -> Vec<&'
 
 /// Finds the cause in LXC's log: its first error, as the others follow from it.
 pub(super) fn cause(log: &str, terms: &Terms) -> Option<String> {
-    // The failure of a script is followed by what it was for.
+    // Skip "Script exited": the next error says which step the script belonged to.
     let error = log.lines().filter_map(message).find(|error| !error.starts_with("Script exited"))?;
     // The system's reason comes first, if there is one.
     let (reason, step) = error.split_once(" - ").unwrap_or(("", error));

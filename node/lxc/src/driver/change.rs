@@ -1,4 +1,4 @@
-//! Gives a running guest what it can take of a new config: each limit and each device by itself.
+//! Applies a new config to a running guest, each limit and each device independently.
 //!
 //! ```text
 //!   config        what the guest has, and gets again when it reboots
@@ -33,12 +33,12 @@ use crate::{device_file, staged};
 const BEGUN: &str = "config.begun";
 const SPOILED: &str = "spoiled.json";
 
-/// What came of a new config.
+/// Result of applying a new config.
 #[derive(Debug)]
 pub(super) struct Outcome {
-    /// The config of what the guest has now.
+    /// Config that describes the guest's resulting state.
     pub(super) config: String,
-    /// Whether that has the new settings for the next start.
+    /// Whether `config` includes the new start-only settings.
     pub(super) has_start: bool,
     pub(super) failure: Option<Error>,
 }
@@ -54,7 +54,7 @@ impl LxcDriver {
     ) -> Result<Option<Outcome>, Error> {
         let running = Running { driver: self, id: guest.id, init };
         let directory = self.directory(guest.id);
-        let held = held(&running, &directory).await?;
+        let previous = read_current_parts(&running, &directory).await?;
         let mut parts = Parts::of(&text);
         let mut errors = Vec::new();
         let mut failures = BTreeMap::new();
@@ -66,7 +66,7 @@ impl LxcDriver {
                     continue;
                 }
                 Section::Start => has_start = false,
-                Section::Limits => parts.limits.clone_from(&held.limits),
+                Section::Limits => parts.limits.clone_from(&previous.limits),
             }
             errors.push(error);
         }
@@ -75,54 +75,55 @@ impl LxcDriver {
             failures.entry(name).or_insert(Failure::Refused(error.to_string()));
         }
         if !has_start {
-            parts.keep_start(&held);
+            parts.keep_start(&previous);
         }
-        errors.extend(self.change_limits(guest, &held, &mut parts));
-        errors.extend(self.offer_api(guest).err());
-        let (removed, added) = changes(&held.devices, &parts.devices);
+        errors.extend(self.change_limits(guest, &previous, &mut parts));
+        errors.extend(self.update_api_socket(guest).err());
+        let (removed, added) = changes(&previous.devices, &parts.devices);
         let has_same_devices = removed.is_empty() && added.is_empty() && failures.is_empty();
-        // A device is kept by its name if its change fails. Without a name, the guest would lose it.
-        if held.has_unnamed_devices() && !has_same_devices {
+        // A device whose change fails is retained by its name. Without a name, the guest would lose it.
+        if previous.has_unnamed_devices() && !has_same_devices {
             let detail = "the container was started by an earlier release: restart it to change its devices".to_owned();
             errors.push(Error::Step { id: guest.id, doing: CHANGE, detail, source: None });
-            parts.devices = held.devices;
+            parts.devices = previous.devices;
             return Ok(Some(Outcome { config: parts.text(), has_start, failure: Error::of_changes(guest.id, errors) }));
         }
-        let changed = self.change_devices(&running, held, &mut parts, failures).await?;
+        let changed = self.change_devices(&running, previous, &mut parts, failures).await?;
         let Some(failures) = changed else { return Ok(None) };
         errors.extend(failures.into_iter().map(|(name, failure)| failure.into_error(guest.id, &name)));
         let config = if errors.is_empty() { text } else { parts.text() };
         Ok(Some(Outcome { config, has_start, failure: Error::of_changes(guest.id, errors) }))
     }
 
-    /// Applies the limits, and takes those back into `parts` that the kernel refuses. Returns its reasons.
-    fn change_limits(&self, guest: &GuestSpec, held: &Parts, parts: &mut Parts) -> Vec<Error> {
+    /// Applies the limits, and reverts in `parts` those that the kernel refuses. Returns the kernel's errors.
+    fn change_limits(&self, guest: &GuestSpec, previous: &Parts, parts: &mut Parts) -> Vec<Error> {
         let group = self.group(guest.id);
         let Ok(settings) = live_settings(&guest.limits, &self.host.layout, &group.all_cpus()) else {
-            // Without its controller, a limit is not in the config, which says why.
+            // A controller is missing, which rendering the config has already reported.
             return Vec::new();
         };
         let refused = group.apply_each(&settings).into_iter().map(|(limit, why)| {
-            parts.keep_limits(held, limit);
+            parts.keep_limits(previous, limit);
             step(guest.id, CHANGE)(why)
         });
         refused.collect()
     }
 
-    /// Changes the devices, and leaves those in `parts` that the guest then has. `None` if that is unknown.
+    /// Changes the devices, and stores the guest's resulting devices in `parts`. `None` if its init has exited
+    /// meanwhile.
     async fn change_devices(
         &self,
         running: &Running<'_>,
-        held: Parts,
+        previous: Parts,
         parts: &mut Parts,
         failures: Failures,
     ) -> Result<Option<Failures>, Error> {
         let Running { id, init, .. } = *running;
         let directory = self.directory(id);
         let spoiled = read_spoiled(&directory, init);
-        let has = held.devices.clone();
+        let has = previous.devices.clone();
         let wanted = parts.devices.clone();
-        let mut follower = Follower { guest: running, has, held: held.devices, wanted, failures, spoiled };
+        let mut follower = Follower { guest: running, has, previous: previous.devices, wanted, failures, spoiled };
         parts.devices = follower.target();
         let (old, new) = changes(&follower.has, &parts.devices);
         if !old.is_empty() || !new.is_empty() {
@@ -132,8 +133,8 @@ impl LxcDriver {
         }
         let devices = follower.follow().await;
         if !init.alive() {
-            // Whatever runs now has the limits and devices of the old config. If some devices have changed, the next
-            // change begins with the record of this one.
+            // A rebooted guest has the limits and devices of the old config. If some devices have changed, the next
+            // change first undoes this one, using `config.begun`.
             return Ok(None);
         }
         write_spoiled(&directory, init, &follower.spoiled).map_err(step(id, "record the change"))?;
@@ -144,23 +145,24 @@ impl LxcDriver {
     }
 }
 
-/// Reads the parts of the guest's config. If a change has begun, gives the guest the devices of the config again.
-async fn held(running: &Running<'_>, directory: &Directory) -> Result<Parts, Error> {
+/// Reads the parts of the guest's config. If a change was interrupted, first restores the config's devices in the
+/// guest.
+async fn read_current_parts(running: &Running<'_>, directory: &Directory) -> Result<Parts, Error> {
     let read = |name| {
         let text = fs::read_to_string(directory.file(name)).map_err(step(running.id, "read the config"))?;
         Ok::<_, Error>(Parts::of(&text))
     };
-    let mut held = read("config")?;
+    let mut previous = read("config")?;
     if !is_changing(directory) {
-        return Ok(held);
+        return Ok(previous);
     }
     let begun = read(BEGUN)?;
-    let (old, new) = changes(&held.devices, &begun.devices);
+    let (old, new) = changes(&previous.devices, &begun.devices);
     let failed = |entry: &Entry, error: &io::Error| {
-        // The change must not fail for it: it may be the one that removes the device.
+        // Only log: the new change may be the one that removes this device.
         tracing::error!(instance = %running.id, device = %entry.id(), error = chain(error), "cannot restore a device");
     };
-    // Disks on others before those.
+    // Unmount nested disks before their parents.
     for entry in new.into_iter().rev().chain(old.iter().copied().rev()) {
         if let Err(error) = running.unplug(&entry.device).await {
             failed(entry, &error);
@@ -173,11 +175,11 @@ async fn held(running: &Running<'_>, directory: &Directory) -> Result<Parts, Err
             lost.push(entry.clone());
         }
     }
-    held.devices.retain(|entry| !lost.contains(entry));
-    Ok(held)
+    previous.devices.retain(|entry| !lost.contains(entry));
+    Ok(previous)
 }
 
-/// Whether a change has begun that is not complete: it is not known what the guest has.
+/// Whether a change has begun and is not complete, so that the guest's devices are unknown.
 pub(super) fn is_changing(directory: &Directory) -> bool {
     fs::exists(directory.file(BEGUN))
 }
@@ -187,7 +189,7 @@ pub(super) fn forget_change(directory: &Directory) -> io::Result<()> {
     ignore_missing(fs::remove_file(directory.file(BEGUN)))
 }
 
-/// Reads what this run of the guest does not get.
+/// Reads the devices that must not be retried during this run of the guest.
 fn read_spoiled(directory: &Directory, init: Process) -> Vec<Spoiled> {
     let noted = fs::read(directory.file(SPOILED)).unwrap_or_default();
     match serde_json::from_slice::<(Process, Vec<Spoiled>)>(&noted) {

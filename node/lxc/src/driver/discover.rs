@@ -11,12 +11,12 @@ use crate::record::{Run, Stamp, Started};
 use crate::watch::WatchTarget;
 
 /// How long a monitor may have no init: while the guest ends or, under an LXC that an earlier release started, reboots.
-const WITHOUT_INIT: Duration = Duration::from_secs(3);
+const NO_INIT_TIMEOUT: Duration = Duration::from_secs(3);
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
 const START_POLL_INTERVAL: Duration = Duration::from_millis(50);
-/// How often in a row to look for the processes of a start. While a process becomes another program, it has no command
-/// line for a moment, which lasts longer on a busy host.
-const LOOKS: u32 = 10;
+/// Number of consecutive scans for the processes of a start. During `execve`, a process briefly has no command line,
+/// and for longer on a busy host.
+const SCAN_ATTEMPTS: u32 = 10;
 /// How long a start that this driver did not begin may take to end.
 const START_TIMEOUT: Duration = Duration::from_secs(60);
 
@@ -67,7 +67,7 @@ impl LxcDriver {
         }
         let monitor = last.monitor.filter(|monitor| monitor.alive());
         let mut init = last.init.filter(|init| init.alive());
-        let deadline = Instant::now() + WITHOUT_INIT;
+        let deadline = Instant::now() + NO_INIT_TIMEOUT;
         while let (None, Some(monitor)) = (init, monitor) {
             // Either the guest rebooted and the monitor has another init now, or it is ending and the monitor will,
             // too.
@@ -103,7 +103,7 @@ impl LxcDriver {
             // AppArmor profile.
             let ends = async |limit| monitor.ended_within(limit).await.map_err(step(id, "wait for the monitor"));
             let has_failed = self.logged_failure(id).is_some()
-                && (ends(WITHOUT_INIT).await? || init_of(monitor).is_none() && ends(START_TIMEOUT).await?);
+                && (ends(NO_INIT_TIMEOUT).await? || init_of(monitor).is_none() && ends(START_TIMEOUT).await?);
             if !known && !has_failed {
                 let start = run.starting.map(|starting| starting.start);
                 let start = start.or(settled.last.as_ref().map(|last| last.start)).unwrap_or(0);
@@ -121,9 +121,9 @@ impl LxcDriver {
         let mut missed = 0;
         loop {
             let engine = find_engine(&self.lxc_path, &id.to_string())?;
-            // A monitor without an init may be the one that ends while the script of a reboot begins.
+            // A monitor without an init may be the old one, which exits while the reboot script begins.
             let is_done = engine.monitor.and_then(init_of).is_some();
-            if engine.starting.is_none() && !is_done && missed + 1 < LOOKS {
+            if engine.starting.is_none() && !is_done && missed + 1 < SCAN_ATTEMPTS {
                 missed += 1;
                 tokio::time::sleep(START_POLL_INTERVAL).await;
                 continue;

@@ -1,4 +1,4 @@
-//! Gives a running guest the devices that it should have, as far as it can have them.
+//! Hot-plugs and unplugs devices until a running guest has its desired devices, as far as possible.
 //!
 //! ```text
 //!   wanted --.
@@ -6,9 +6,8 @@
 //!   held   --'        |
 //!   has     <-- plug and unplug, one by one; a failure leads to another target
 //! ```
-//! Most mistakes are found before anything is touched. If a device fails only when the one that it replaces is gone,
-//! that one comes back, and the new one is not tried again: with each attempt, the guest would lose the other for a
-//! moment.
+//! Most errors are detected before any change. If a new device fails only after the one that it replaces was unplugged,
+//! the old one is restored and the new one is not retried: each attempt would briefly interrupt the old one.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -25,9 +24,9 @@ use serde::{Deserialize, Serialize};
 use crate::device::{Device, Entry, Interface, changes, target};
 
 /// The API recognises by the last words that a change only waits for the next start.
-const WAITS: &str = "such an interface cannot change while the instance runs: it changes at its next start";
+const NEEDS_RESTART: &str = "such an interface cannot change while the instance runs: it changes at its next start";
 
-/// Changes what a running guest has.
+/// Plugs devices into a running guest, and unplugs them.
 #[async_trait]
 pub(super) trait Hotplug: Send + Sync {
     /// If it fails, nothing is left of the device.
@@ -40,21 +39,21 @@ pub(super) trait Hotplug: Send + Sync {
     fn has_interface(&self, name: &str) -> bool;
 }
 
-/// Why a guest does not have a device as it should.
+/// Why a device change failed.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum Failure {
     /// Only a new start can change it.
     Waits(String),
     /// It may work at a new start.
     Failed(String),
-    /// It would fail in the same way at a new start, for which the guest must not be stopped.
+    /// It would also fail at a new start, so the guest must not be stopped for a restart.
     Refused(String),
 }
 
-/// A device that has failed after another one was unplugged for it.
+/// A device that failed after another one was unplugged for it. It is not retried while the guest runs.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Spoiled {
-    /// Those of the config.
+    /// The device's lines in the config.
     lines: Vec<String>,
     why: String,
 }
@@ -66,18 +65,18 @@ pub(super) type Failures = BTreeMap<String, Failure>;
 pub(super) struct Follower<'a> {
     pub(super) guest: &'a dyn Hotplug,
     pub(super) has: Vec<Entry>,
-    /// What it had before, except for what could not be restored.
-    pub(super) held: Vec<Entry>,
+    /// The devices before the change, except those that could not be restored.
+    pub(super) previous: Vec<Entry>,
     pub(super) wanted: Vec<Entry>,
     pub(super) failures: Failures,
     pub(super) spoiled: Vec<Spoiled>,
 }
 
 impl Failure {
-    /// What follows from the reason why a guest could not gain the device.
+    /// Classifies the failure to plug in a device.
     fn of(device: &Device, why: String) -> Self {
         match device {
-            // An address in use is still in use at a new start, unless it is one of the guest.
+            // A host address that is in use is still in use at a new start, unlike an address inside the guest.
             Device::Proxy(proxy) if !proxy.listens_inside() => Failure::Refused(why),
             Device::Proxy(_) | Device::Interface(_) | Device::Disk(_) | Device::Rule(_) => Failure::Failed(why),
         }
@@ -109,10 +108,10 @@ impl Follower<'_> {
         }
     }
 
-    /// Returns the devices that the guest can have, as far as is known before it has them.
+    /// Returns the target devices, after excluding the changes that are already known to fail.
     pub(super) fn target(&mut self) -> Vec<Entry> {
         loop {
-            let target = target(&self.held, &self.wanted, |name| self.failures.contains_key(name));
+            let target = target(&self.previous, &self.wanted, |name| self.failures.contains_key(name));
             let Some((name, failure)) = self.obstacle(&target) else { return target };
             self.failures.insert(name, failure);
         }
@@ -123,18 +122,18 @@ impl Follower<'_> {
         let (old, new) = changes(&self.has, target);
         let is_open = |entry: &&&Entry| !self.failures.contains_key(&*entry.id());
         let found = |entry: &Entry, failure| (entry.id().into_owned(), failure);
-        // Also one that the guest has already gained, before another one failed.
-        let (_, not_held) = changes(&self.held, target);
+        // Include devices that were plugged in before another one failed.
+        let (_, not_held) = changes(&self.previous, target);
         let blocked = not_held.iter().filter(is_open).find_map(|entry| Some(found(entry, self.blocked(entry)?)));
         let wrong = || new.iter().filter(is_open).find_map(|entry| Some(found(entry, self.check(entry, &old)?)));
         let waits = || old.iter().filter(is_open).find(|entry| entry.device.waits_for_start());
-        blocked.or_else(wrong).or_else(|| Some(found(waits()?, Failure::Waits(WAITS.to_owned()))))
+        blocked.or_else(wrong).or_else(|| Some(found(waits()?, Failure::Waits(NEEDS_RESTART.to_owned()))))
     }
 
-    /// Finds out whether the guest keeps another device in the place of the `new` one.
+    /// Checks whether a device whose change has failed conflicts with the `new` one.
     fn blocked(&self, new: &Entry) -> Option<Failure> {
         let keeps = |entry: &&Entry| entry.device.excludes(&new.device) && self.failures.contains_key(&*entry.id());
-        let kept = self.held.iter().find(keeps)?;
+        let kept = self.previous.iter().find(keeps)?;
         let why = format!("device {} is still in its place", kept.id());
         Some(match self.failures.get(&*kept.id()) {
             Some(Failure::Waits(_)) => Failure::Waits(format!("{why}, and both change at its next start")),
@@ -153,7 +152,7 @@ impl Follower<'_> {
             }
             Device::Proxy(proxy) if proxy.listens_inside() => None,
             Device::Proxy(proxy) => {
-                // Perhaps it is one that goes which uses the address.
+                // The address may be in use by a proxy that is about to be removed.
                 let may_pass = spoiled.is_none() && old.iter().any(|old| matches!(old.device, Device::Proxy(_)));
                 let error = proxy.listen().err();
                 let error = error.filter(|error| !may_pass || error.kind() != io::ErrorKind::AddrInUse);
@@ -165,57 +164,59 @@ impl Follower<'_> {
     }
 
     fn check_interface(&self, new: &Interface, waits: bool, old: &[&Entry]) -> Option<Failure> {
-        if let Some(link) = new.link.as_ref().filter(|link| new.is_bridged() && is_no_bridge(link)) {
+        if let Some(link) = new.link.as_ref().filter(|link| new.is_bridged() && is_known_non_bridge(link)) {
             return Some(Failure::Refused(format!("{link} is not a bridge")));
         }
         let missing = new.link.as_ref().filter(|link| !interface_exists(link));
-        // An interface that has moved into the guest will be back when that starts again.
-        let took = |link: &str| {
-            let is_it = |entry: &Entry| matches!(&entry.device, Device::Interface(interface) if interface.took(link));
+        // A physical interface inside the guest returns to the host before the next start.
+        let is_physical = |link: &str| {
+            let is_it =
+                |entry: &Entry| matches!(&entry.device, Device::Interface(interface) if interface.is_physical(link));
             self.has.iter().any(is_it)
         };
-        let goes = |entry: &&Entry| matches!(&entry.device, Device::Interface(old) if old.name == new.name);
+        let is_removed = |entry: &&Entry| matches!(&entry.device, Device::Interface(old) if old.name == new.name);
         match missing {
-            Some(link) if !took(link) => {
+            Some(link) if !is_physical(link) => {
                 let what = if new.is_bridged() { "bridge" } else { "interface" };
                 Some(Failure::Refused(format!("this member has no {what} {link}")))
             }
-            Some(_) => Some(Failure::Waits(WAITS.to_owned())),
-            None if waits => Some(Failure::Waits(WAITS.to_owned())),
+            Some(_) => Some(Failure::Waits(NEEDS_RESTART.to_owned())),
+            None if waits => Some(Failure::Waits(NEEDS_RESTART.to_owned())),
             // One that the guest made itself, or that an earlier release left until the next start. Not `Refused`,
             // which would also prevent the restart that frees the name.
-            None if self.guest.has_interface(&new.name) && !old.iter().any(goes) => {
+            None if self.guest.has_interface(&new.name) && !old.iter().any(is_removed) => {
                 Some(Failure::Failed(format!("name: the guest already has an interface {}", new.name)))
             }
             None => None,
         }
     }
 
-    /// Makes these changes, up to the first one that fails: then another target is due. Returns whether none has.
+    /// Makes these changes, and returns whether all succeeded. Stops at the first failure, which requires a new target.
     async fn change(&mut self, mut old: Vec<Entry>, new: &[Entry]) -> bool {
         for entry in new {
-            let makes_way = |old: &Entry| old.device.makes_way_for(&entry.device);
+            let makes_way = |old: &Entry| old.device.must_unplug_before(&entry.device);
             let (gone, rest): (Vec<Entry>, Vec<Entry>) = old.into_iter().partition(makes_way);
             old = rest;
-            // Disks on it, which are mounted again later.
+            // Nested disks are unmounted too, and mounted again later.
             let returns = |old: &Entry| old.device != entry.device && new.iter().any(|new| new.device == old.device);
             let has_others = gone.iter().any(returns);
-            if !self.lose(gone).await {
+            if !self.unplug_all(gone).await {
                 return false;
             }
-            // What it replaces may have made way for another device before.
-            let is_replaced =
-                |held: &Entry| held.id() == entry.id() && held.device != entry.device && !self.has.contains(held);
-            let is_replacement = has_others || self.held.iter().any(is_replaced);
-            if !self.gain(entry, is_replacement).await {
+            // The device that it replaces may already have been unplugged for another one.
+            let is_replaced = |previous: &Entry| {
+                previous.id() == entry.id() && previous.device != entry.device && !self.has.contains(previous)
+            };
+            let is_replacement = has_others || self.previous.iter().any(is_replaced);
+            if !self.plug_device(entry, is_replacement).await {
                 return false;
             }
         }
-        self.lose(old).await
+        self.unplug_all(old).await
     }
 
-    async fn lose(&mut self, mut old: Vec<Entry>) -> bool {
-        // Disks on others before those.
+    async fn unplug_all(&mut self, mut old: Vec<Entry>) -> bool {
+        // Unmount nested disks before their parents.
         old.sort_by(|one, other| other.device.path().cmp(&one.device.path()));
         for entry in old {
             let name = entry.id().into_owned();
@@ -228,12 +229,12 @@ impl Follower<'_> {
                 }
                 tracing::error!(device = name, why, "cannot unplug a failed device");
             }
-            self.has.retain(|held| *held != entry);
+            self.has.retain(|previous| *previous != entry);
         }
         true
     }
 
-    async fn gain(&mut self, new: &Entry, is_replacement: bool) -> bool {
+    async fn plug_device(&mut self, new: &Entry, is_replacement: bool) -> bool {
         let Err(error) = self.guest.plug(&new.device).await else {
             self.has.push(new.clone());
             return true;
@@ -242,7 +243,7 @@ impl Follower<'_> {
         let why = chain(&error);
         if self.failures.contains_key(&name) {
             tracing::error!(device = name, why, "cannot restore a device of the running guest");
-            self.held.retain(|held| held != new);
+            self.previous.retain(|previous| previous != new);
             return false;
         }
         let listens_here = matches!(&new.device, Device::Proxy(proxy) if !proxy.listens_inside());
@@ -259,9 +260,9 @@ impl Follower<'_> {
     }
 }
 
-/// Whether the host has an interface of this name that is certainly no bridge. `/sys` may show those of another network
-/// namespace, and shows the bridges of Open vSwitch, which LXC can use as a guest starts, as Ethernet without hardware.
-fn is_no_bridge(interface: &str) -> bool {
+/// Whether the host has an interface of this name that is certainly not a bridge. `/sys` may show another network
+/// namespace. It shows Open vSwitch bridges, which LXC can use at a start, as Ethernet devices without hardware.
+fn is_known_non_bridge(interface: &str) -> bool {
     /// As in the kernel's `ARPHRD_ETHER`.
     const ETHERNET: &str = "1";
     let shown = Path::new("/sys/class/net").join(interface);

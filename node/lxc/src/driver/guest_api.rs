@@ -20,7 +20,7 @@ const SOCKET: &str = "sock";
 
 impl LxcDriver {
     /// Makes the directory, with or without the socket. A container that runs sees the change at once.
-    pub(super) fn offer_api(&self, guest: &GuestSpec) -> Result<(), Error> {
+    pub(super) fn update_api_socket(&self, guest: &GuestSpec) -> Result<(), Error> {
         block_in_place(|| {
             // Without an ID for its root, nobody in the container can connect.
             let root = root_of(guest.container()?).map(Option::unwrap_or_default);
@@ -29,7 +29,7 @@ impl LxcDriver {
             let socket = directory.join(SOCKET);
             let offer = || -> io::Result<()> {
                 DirBuilder::new().recursive(true).create(&directory)?;
-                // Whatever the umask is: the container's root is another user here.
+                // Override the umask: on the host, the container's root is an unprivileged user.
                 set_permissions(&directory, Permissions::from_mode(0o755))?;
                 if guest.has_api {
                     self.sockets.open(guest.id, own.path(), &socket, root)

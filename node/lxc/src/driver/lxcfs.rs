@@ -1,7 +1,8 @@
-//! lxcfs's files in running guests, after lxcfs has ended.
+//! Replaces the lxcfs mounts in running guests after lxcfs has exited.
 //!
-//! They belong to one run of lxcfs, and fail with it. Its packages reload it without ending it, but it may crash, or be
-//! restarted by hand. Then the guests get the files of the next run or, as long as there is none, the kernel's own.
+//! The mounts belong to one lxcfs process, and break when it exits. Package upgrades reload lxcfs without stopping it,
+//! but it may crash or be restarted by hand. Guests then get the files of the next process, and the kernel's own files
+//! until then.
 
 use std::path::Path;
 
@@ -15,18 +16,21 @@ use crate::process::Process;
 use crate::record::Directory;
 use crate::{lxcfs, mount};
 
-/// Lists the guest's init, then the files that the guest is missing until lxcfs runs again: a later init has its own.
+/// Records the guest's init and the files to mount once lxcfs runs again. The list is void for a later init.
 const MISSING: &str = "lxcfs.json";
 
 impl LxcDriver {
     /// Replaces the files of an lxcfs that has ended. Does nothing while another operation works on the guest.
     pub(super) async fn renew_lxcfs(&self, found: &GuestStatus) {
-        let Some(init) = found.pid.filter(|_| found.state == State::Running).and_then(Process::find) else { return };
+        if found.state != State::Running {
+            return;
+        }
+        let Some(init) = found.pid.and_then(Process::find) else { return };
         let mounts = fs::read_to_string(format!("/proc/{}/mountinfo", init.pid)).unwrap_or_default();
         let source = &self.host.lxcfs;
         let directory = self.directory(found.id);
-        let ended = ended(&mounts, &device(source));
-        if ended.is_empty() && !(fs::exists(directory.file(MISSING)) && lxcfs::runs(source)) {
+        let stale_files = stale_files(&mounts, &device(source));
+        if stale_files.is_empty() && !(fs::exists(directory.file(MISSING)) && lxcfs::runs(source)) {
             return;
         }
         let Some(_lock) = self.locks.try_lock(found.id) else { return };
@@ -41,7 +45,7 @@ impl LxcDriver {
             tracing::warn!(instance = %found.id, file, %error, "cannot replace a stale lxcfs file");
         };
         let mut files = missing(&directory, init);
-        for file in ended {
+        for file in stale_files {
             match mount::detach(init, disk(&file), directory.path()).await {
                 Ok(()) => files.push(file),
                 Err(error) => failed(&file, error),
@@ -85,7 +89,7 @@ fn device(directory: &Path) -> String {
 }
 
 /// Finds lxcfs's files in a guest's mount table that are not on `device`, where the present lxcfs is.
-fn ended(mounts: &str, device: &str) -> Vec<String> {
+fn stale_files(mounts: &str, device: &str) -> Vec<String> {
     let file = |line: &str| {
         let (place, kind) = line.split_once(" - ")?;
         let mut fields = place.split(' ').skip(2);
@@ -124,7 +128,7 @@ mod tests {
             703 691 0:47 /sys/devices/system/cpu/online /sys/devices/system/cpu/online rw - fuse.lxcfs lxcfs rw\n\
             704 690 0:70 / /var/lib/lxcfs rw - fuse.lxcfs lxcfs rw\n\
             705 690 0:70 /etc/shadow /etc/shadow rw - fuse.lxcfs lxcfs rw\n";
-        assert_eq!(ended(mounts, "0:61"), ["proc/uptime", "sys/devices/system/cpu/online"]);
-        assert_eq!(ended(mounts, "8:1").len(), 3, "no lxcfs runs");
+        assert_eq!(stale_files(mounts, "0:61"), ["proc/uptime", "sys/devices/system/cpu/online"]);
+        assert_eq!(stale_files(mounts, "8:1").len(), 3, "no lxcfs runs");
     }
 }

@@ -1,5 +1,5 @@
-//! Modes of `ipvlan` interfaces. The kernel has one for all that share an interface of the host: a new one with another
-//! mode would cut off running guests.
+//! Modes of `ipvlan` interfaces. The kernel has one mode per parent interface, so a new interface with another mode
+//! would disconnect running guests.
 
 use basalt_driver::host::stamps;
 use basalt_driver::{Error, State};
@@ -9,9 +9,9 @@ use basalt_runtime::fs;
 use super::LxcDriver;
 use crate::device::{Device, Entry, Parts};
 
-/// An interface that shares one of the host.
+/// An ipvlan interface.
 #[derive(Debug)]
-struct Shared {
+struct IpvlanInterface {
     device: String,
     link: String,
     mode: String,
@@ -19,18 +19,18 @@ struct Shared {
 
 impl LxcDriver {
     /// Refuses to start a guest with a config that would change the mode of interfaces in use.
-    pub(super) async fn keep_modes(&self, id: InstanceId, config: &str) -> Result<(), Error> {
-        let wanted = shared(config);
+    pub(super) async fn check_ipvlan_modes(&self, id: InstanceId, config: &str) -> Result<(), Error> {
+        let wanted = ipvlan_interfaces(config);
         if wanted.is_empty() {
             return Ok(());
         }
         let refuse = |why| Err(Error::Host(why));
-        if let Some(why) = clash(&wanted, &wanted) {
+        if let Some(why) = find_conflict(&wanted, &wanted) {
             return refuse(why);
         }
         for other in stamps(&self.lxc_path, &self.locks)?.into_iter().filter(|other| other.id != id) {
             let config = fs::read_to_string(self.directory(other.id).file("config")).unwrap_or_default();
-            if let Some(why) = clash(&wanted, &shared(&config))
+            if let Some(why) = find_conflict(&wanted, &ipvlan_interfaces(&config))
                 && self.status(&other, false).await.is_ok_and(|found| found.state != State::Stopped)
             {
                 return refuse(why);
@@ -40,20 +40,20 @@ impl LxcDriver {
     }
 }
 
-fn shared(config: &str) -> Vec<Shared> {
+fn ipvlan_interfaces(config: &str) -> Vec<IpvlanInterface> {
     let read = |entry: &Entry| {
         let Device::Interface(interface) = &entry.device else { return None };
         let mode = interface.ipvlan_mode()?.to_owned();
-        Some(Shared { device: entry.id().into_owned(), link: interface.link.clone()?, mode })
+        Some(IpvlanInterface { device: entry.id().into_owned(), link: interface.link.clone()?, mode })
     };
     Parts::of(config).devices.iter().filter_map(read).collect()
 }
 
-/// Names the first of the `wanted` interfaces that cannot be beside those `held`.
-fn clash(wanted: &[Shared], held: &[Shared]) -> Option<String> {
+/// Describes the first `wanted` interface whose mode conflicts with one of `held`.
+fn find_conflict(wanted: &[IpvlanInterface], held: &[IpvlanInterface]) -> Option<String> {
     wanted.iter().find_map(|new| {
         let old = held.iter().find(|old| old.link == new.link && old.mode != new.mode)?;
-        let Shared { device, link, mode } = new;
+        let IpvlanInterface { device, link, mode } = new;
         Some(format!("device {device}: mode={mode} does not work while others share {link} with mode={}", old.mode))
     })
 }
@@ -65,7 +65,7 @@ mod tests {
     #[test]
     fn all_that_share_an_interface_have_one_mode() {
         let with = |link: &str, mode: &str| {
-            shared(&format!(
+            ipvlan_interfaces(&format!(
                 "# device = nic\nlxc.net.0.type = ipvlan\nlxc.net.0.ipvlan.mode = {mode}\nlxc.net.0.link = {link}\n\
                  lxc.net.0.name = eth0\nlxc.net.1.type = macvlan\nlxc.net.1.link = {link}\nlxc.net.1.name = eth1\n"
             ))
@@ -73,9 +73,9 @@ mod tests {
         let held = with("up0", "l3s");
         assert_eq!(held.len(), 1);
         for (link, mode) in [("up0", "l3s"), ("up1", "l2")] {
-            assert_eq!(clash(&with(link, mode), &held), None);
+            assert_eq!(find_conflict(&with(link, mode), &held), None);
         }
         let why = "device nic: mode=l2 does not work while others share up0 with mode=l3s";
-        assert_eq!(clash(&with("up0", "l2"), &held).as_deref(), Some(why));
+        assert_eq!(find_conflict(&with("up0", "l2"), &held).as_deref(), Some(why));
     }
 }

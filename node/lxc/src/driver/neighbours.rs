@@ -1,7 +1,7 @@
-//! Addresses of routed interfaces, for which the host answers on the interface of its own that leads to others.
+//! Proxy ARP/NDP entries on the host's parent interface, for the addresses of routed interfaces.
 //!
-//! LXC has it do so when the guest starts, but the kernel forgets that whenever the host's interface is down, or has no
-//! cable for a moment.
+//! LXC adds them when the guest starts, but the kernel drops them whenever the parent goes down or briefly loses
+//! carrier.
 
 use std::net::IpAddr;
 
@@ -13,18 +13,21 @@ use super::LxcDriver;
 use crate::device::{Device, of_config};
 use crate::process::Process;
 
-/// An address, and the host's interface where it is answered for.
-type Answer = (IpAddr, String);
+/// A proxy entry: an address, and the host interface that answers for it.
+type ProxyEntry = (IpAddr, String);
 
 impl LxcDriver {
-    /// Has the host answer again for the addresses of a running guest. Does nothing while another operation works on
-    /// the guest.
-    pub(super) async fn renew_answers(&self, found: &GuestStatus) {
+    /// Restores the missing proxy entries of a running guest. Does nothing while another operation works on the guest.
+    pub(super) async fn restore_neighbour_proxies(&self, found: &GuestStatus) {
         let id = found.id;
-        let Some(init) = found.pid.filter(|_| found.state != State::Stopped).and_then(Process::find) else { return };
+        if found.state == State::Stopped {
+            return;
+        }
+        let Some(init) = found.pid.and_then(Process::find) else { return };
         let config = fs::read_to_string(self.directory(id).file("config")).unwrap_or_default();
-        // An interface that the host has lost may come back.
-        let wanted: Vec<Answer> = answers(&config).into_iter().filter(|(_, link)| interface_exists(link)).collect();
+        // Skip missing parent interfaces; they may come back later.
+        let wanted: Vec<ProxyEntry> =
+            proxy_entries(&config).into_iter().filter(|(_, link)| interface_exists(link)).collect();
         if wanted.is_empty() {
             return;
         }
@@ -36,8 +39,8 @@ impl LxcDriver {
             }
         };
         let Some(_lock) = self.locks.try_lock(id) else { return };
-        for (address, link) in wanted.into_iter().filter(|answer| !known.contains(answer)) {
-            // When the guest ends, LXC has the host stop.
+        for (address, link) in wanted.into_iter().filter(|entry| !known.contains(entry)) {
+            // LXC removes the entries when the guest stops, so do not add any afterwards.
             if !init.alive() {
                 return;
             }
@@ -53,24 +56,24 @@ impl LxcDriver {
     }
 }
 
-fn answers(config: &str) -> Vec<Answer> {
-    let mut answers = Vec::new();
+fn proxy_entries(config: &str) -> Vec<ProxyEntry> {
+    let mut proxy_entries = Vec::new();
     for device in of_config(config) {
         if let Device::Interface(interface) = device {
             let link = interface.link.clone().unwrap_or_default();
-            answers.extend(interface.answered().into_iter().map(|address| (address, link.clone())));
+            proxy_entries.extend(interface.proxied_addresses().into_iter().map(|address| (address, link.clone())));
         }
     }
-    answers
+    proxy_entries
 }
 
 /// Reads lines such as `192.0.2.5 dev eth0 proxy`.
-fn known(shown: &str) -> Vec<Answer> {
-    let answer = |line: &str| {
+fn known(shown: &str) -> Vec<ProxyEntry> {
+    let entry = |line: &str| {
         let mut words = line.split_whitespace();
         Some((words.next()?.parse::<IpAddr>().ok()?, words.skip_while(|word| *word != "dev").nth(1)?.to_owned()))
     };
-    shown.lines().filter_map(answer).collect()
+    shown.lines().filter_map(entry).collect()
 }
 
 #[cfg(test)]
@@ -83,8 +86,8 @@ mod tests {
                       lxc.net.0.l2proxy = 1\nlxc.net.0.ipv4.address = 192.0.2.5/32\n\
                       lxc.net.0.ipv4.gateway = 169.254.0.1\nlxc.net.0.ipv6.address = 2001:db8::5/128\n";
         let shown = "192.0.2.5 dev up0  proxy \n2001:db8::5 dev up0  proxy \n";
-        assert_eq!(answers(routed), known(shown));
+        assert_eq!(proxy_entries(routed), known(shown));
         assert_eq!(known(shown)[0], ("192.0.2.5".parse().unwrap(), "up0".to_owned()));
-        assert_eq!(answers(&routed.replace("lxc.net.0.l2proxy = 1\n", "")), []);
+        assert_eq!(proxy_entries(&routed.replace("lxc.net.0.l2proxy = 1\n", "")), []);
     }
 }

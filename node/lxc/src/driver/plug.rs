@@ -67,7 +67,7 @@ impl Running<'_> {
             return Ok(());
         }
         let delete = match kind {
-            // The guest's end goes with it.
+            // Deleting the host end also deletes the guest's end.
             Kind::Pair => ip(&["link", "delete", "dev", host_name]),
             Kind::Macvlan => self.ip_inside(&["link", "delete", "dev", name]),
         };
@@ -124,7 +124,7 @@ impl Running<'_> {
         self.run(add.args(["netns", &pid, "type", "macvlan", "mode", "bridge"])).await.map(drop)
     }
 
-    /// Works on the guest's interfaces.
+    /// Builds an `ip` command that runs in the guest's network namespace.
     fn ip_inside(&self, args: &[&str]) -> Invocation {
         let enter = ["--target", &self.init.pid.to_string(), "--net", "ip"].map(str::to_owned);
         without_modules("nsenter").args(enter).args(args.iter().copied())
@@ -136,8 +136,9 @@ impl Running<'_> {
     }
 }
 
-/// For a program that names an interface of the guest. The guest can rename that at any time, and the kernel would then
-/// load the module with the old name, which the guest's owner has chosen.
+/// Builds a command that cannot load kernel modules, for programs that name an interface of the guest. The guest can
+/// rename the interface at any time, and the kernel would then load the module with the old name, which the guest's
+/// owner has chosen.
 fn without_modules(program: &str) -> Invocation {
     Invocation::new("setpriv").args(["--bounding-set=-sys_module", "--inh-caps=-sys_module", program])
 }

@@ -24,8 +24,8 @@ impl LxcDriver {
         listening.collect::<io::Result<_>>().map_err(step(id, "listen for its proxies"))
     }
 
-    /// Passes on what arrives, from now on until the guest ends. A proxy that cannot listen in the guest does not fail
-    /// the start: the guest may have to boot first, and [`LxcDriver::renew_proxies`] tries again.
+    /// Starts the proxy processes, which run until the guest stops. A proxy that cannot listen in the guest does not
+    /// fail the start: the guest may have to boot first, and [`LxcDriver::renew_proxies`] tries again.
     pub(super) async fn serve(&self, id: InstanceId, init: Process, listening: Vec<Listener>) -> Result<(), Error> {
         for listener in listening {
             let proxy = listener.proxy.clone();
@@ -51,7 +51,7 @@ impl LxcDriver {
         let Some(_lock) = self.locks.try_lock(id) else { return };
         let directory = self.directory(id);
         let mut faults = Vec::new();
-        // Again, as they may have changed until the lock was taken.
+        // Check again: the proxies may have changed before the lock was taken.
         for proxy in self.missing(id, init) {
             let renewed = async {
                 proxy.end(directory.path()).await?;
@@ -65,7 +65,8 @@ impl LxcDriver {
         }
     }
 
-    /// Ends the proxies of a guest that has ended: until they notice that themselves, they keep its network and its root.
+    /// Terminates the proxies of a stopped guest. Until they exit, they keep its network namespace and root mount
+    /// alive.
     pub(super) async fn end_proxies(&self, id: InstanceId) {
         self.faults().remove(&id);
         if let Err(error) = end_all(self.directory(id).path()).await {

@@ -16,7 +16,7 @@ use super::files::remove_lock;
 use super::{Discovered, LxcDriver, step};
 use crate::config::{Config, GuestContext, Section, render};
 use crate::init::Init;
-use crate::mount_points::Made;
+use crate::mount_points::CreatedMountPoints;
 use crate::process::{Process, REBOOT_SCRIPT, init_of};
 use crate::record::{Directory, Stamp, Started, Starting};
 use crate::watch::WatchTarget;
@@ -73,9 +73,9 @@ impl LxcDriver {
             if is_stamped { Ok(()) } else { directory.write_stamp(&stamp) }
         };
         let written = match is_stamped {
-            // Little or nothing is written, which takes less time than another thread needs to begin.
+            // Little or nothing is written, which is faster than handing the work to another thread.
             true => block_in_place(work),
-            // Waits for the disk.
+            // Writing the stamp waits for an fsync.
             false => {
                 let written = spawn_blocking("lxc prepare", work).await;
                 written.unwrap_or_else(|panicked| Err(std::io::Error::other(panicked)))
@@ -93,7 +93,7 @@ impl LxcDriver {
             Some(_) => self.check_config(guest.id, &config.text).await,
             None => Ok(()),
         };
-        // Already here: a restart must not stop a guest that could not start again.
+        // Do this before the start: a restart must not stop a guest that could not start again.
         let loaded = modules::load(&*self.runner, &container.low_level.kernel_modules).await;
         let confined = self.load_profile(container).await;
         let refused = [accepted, loaded, confined].into_iter().filter_map(Result::err);
@@ -106,7 +106,7 @@ impl LxcDriver {
         if self.host.apparmor.shares(container) { self.apparmor.ensure(&*self.runner).await } else { Ok(()) }
     }
 
-    /// Has LXC read a config with lines of a user.
+    /// Makes LXC parse a config, to validate the lines of `raw.lxc`.
     async fn check_config(&self, id: InstanceId, config: &str) -> Result<(), Error> {
         // Under a separate name: LXC would also read the current config, which may have the error that this one fixes.
         let name = format!("{id}.check");
@@ -165,7 +165,7 @@ impl LxcDriver {
             return Err(Error::Step { id, doing: "start", detail, source: None });
         }
         self.clean_up(&stamp, &seen).await?;
-        self.offer_api(guest)?;
+        self.update_api_socket(guest)?;
         let directory = self.directory(id);
         let starting = Starting { start: guest.start, boot: self.boot.clone() };
         let not_mounted = staged::make_all(directory.path(), guest).await;
@@ -176,14 +176,14 @@ impl LxcDriver {
         // The root may have been mounted, or its init replaced, since prepare.
         let config = self.config(guest, &directory)?.complete()?;
         self.load_profile(guest.container()?).await?;
-        self.keep_modes(id, &config).await?;
+        self.check_ipvlan_modes(id, &config).await?;
         let listening = self.listen(id, &config)?;
         let profile = seccomp::profile(&guest.container()?.low_level, self.host.has_apparmor());
         let written = write_config(&directory, &config, Some(&profile)).and_then(|()| forget_change(&directory));
         written.map_err(step(id, "write the config"))?;
         let files = guest.device_files.iter().map(|file| file.path.as_str());
         let covered = guest.disks.iter().filter_map(|disk| disk.path.as_deref()).chain(files);
-        let noted = Made::of(directory.path()).add_missing(&guest.container()?.root.path, covered);
+        let noted = CreatedMountPoints::of(directory.path()).add_missing(&guest.container()?.root.path, covered);
         noted.map_err(step(id, "write the record"))?;
         self.write_reboot_script(&directory, id).map_err(step(id, "write the reboot script"))?;
         directory.write_starting(seen.last.clone(), starting).map_err(step(id, "write the record"))?;
@@ -260,7 +260,7 @@ impl LxcDriver {
     }
 }
 
-/// The user learns the cause, the log of this member everything else.
+/// Returns an error with the cause for the user, and logs LXC's other errors.
 fn start_error(guest: &GuestSpec, directory: &Directory, error: ExecError) -> Error {
     if let ExecError::NotFound { .. } = error {
         return Error::Host("lxc-start is not installed: apt-get install lxc".into());
@@ -284,8 +284,8 @@ fn is_hidden(bridge: &str) -> bool {
     interface_exists(bridge) && !fs::exists(Path::new("/sys/class/net").join(bridge))
 }
 
-/// The stamp of a guest that has been prepared. If something failed, it claims no generation: the guest has neither all
-/// of the new one nor all of the old one.
+/// Returns the stamp of a prepared guest. After a failure it has no generation, because the guest has neither the
+/// complete old nor the complete new configuration.
 fn stamp(guest: &GuestSpec, old: Option<&Stamp>, has_failed: bool) -> Stamp {
     let mut host_names: Vec<String> = guest.nics.iter().map(|nic| nic.host_name.clone()).collect();
     if has_failed {
@@ -297,7 +297,7 @@ fn stamp(guest: &GuestSpec, old: Option<&Stamp>, has_failed: bool) -> Stamp {
     Stamp { id: guest.id, epoch: guest.epoch, generation, host_names }
 }
 
-/// Without a `profile`, the guest keeps the one that it has.
+/// Writes the config and the seccomp `profile`. Without a `profile`, the existing one stays.
 fn write_config(directory: &Directory, config: &str, profile: Option<&str>) -> std::io::Result<()> {
     if let Some(profile) = profile {
         directory.write_if_changed("seccomp", profile)?;

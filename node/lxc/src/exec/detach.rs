@@ -1,4 +1,4 @@
-//! The end of a process with a terminal whose background jobs run on.
+//! Ends a terminal session whose process has exited while its background jobs still run.
 //!
 //! LXC copies between our terminal and the guest's until no process in the guest has the latter open: a shell that
 //! leaves a background job would end only with that job. So LXC is instructed to detach once it has copied the
@@ -17,8 +17,8 @@ use crate::process::Process;
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// Number of consecutive polls that must find LXC idle.
 const IDLE_POLLS: u32 = 3;
-/// Bytes that LXC copies at most: more than the guest's terminal holds. Beyond them, all output is that of jobs.
-const HELD: u64 = 64 * 1024;
+/// Maximum bytes that LXC may still copy: more than the guest's terminal buffers. Any further output is from jobs.
+const MAX_DRAIN_BYTES: u64 = 64 * 1024;
 
 /// Waits for `process` to end (`None` if it has), then ends `engine`, the LXC program that copies for it. Succeeds if
 /// that ends first.
@@ -28,11 +28,11 @@ pub(super) async fn detach_after(process: Option<Process>, engine: Process, term
     }
     let before = bytes_read(engine);
     let mut idle = 0;
-    while idle < IDLE_POLLS && bytes_read(engine).saturating_sub(before) < HELD {
+    while idle < IDLE_POLLS && bytes_read(engine).saturating_sub(before) < MAX_DRAIN_BYTES {
         if engine.ended_within(POLL_INTERVAL).await? {
             return Ok(());
         }
-        // It also sleeps while our terminal is full, because the client reads slowly.
+        // LXC also sleeps while our terminal is full because the client reads slowly, which does not count as idle.
         idle = if engine.sleeps() && !has_output(&terminal)? { idle + 1 } else { 0 };
     }
     match engine.open()? {

@@ -28,7 +28,7 @@ pub(super) fn on_host(proxy: &Proxy) -> io::Result<Vec<OwnedFd>> {
     block_in_place(|| open(proxy, None, &File::open(DESCRIPTORS)?))
 }
 
-/// Does the same in the guest with this init.
+/// Like [`on_host`], in the guest with this init.
 pub(super) async fn in_guest(init: Process, proxy: Proxy) -> io::Result<Vec<OwnedFd>> {
     on_thread(move || {
         let descriptors = File::open(DESCRIPTORS)?;
@@ -37,7 +37,7 @@ pub(super) async fn in_guest(init: Process, proxy: Proxy) -> io::Result<Vec<Owne
     .await
 }
 
-/// Takes this thread into the network of a guest, and to its files.
+/// Moves this thread into the guest's network and mount namespaces.
 fn enter(init: Process) -> io::Result<Guest> {
     let network = File::open(format!("/proc/{}/ns/net", init.pid))?;
     // Fails if the pid already belongs to another process.
@@ -76,8 +76,8 @@ fn open_file(path: &str, proxy: &Proxy, guest: Option<&Guest>, descriptors: &Fil
     };
     remove_unused(path, guest)?;
     let listener = in_directory(path, guest, || UnixListener::bind(path))?;
-    // The container may be able to write to the directory, and put a link to another file in its place meanwhile. Inside,
-    // it may also replace the directory by one of the host that it sees: a socket there must not become its own.
+    // Verify the new file: a container that can write to the directory could have replaced it with a link. It could
+    // also replace the directory with a mounted host directory, whose sockets must not be handed to the container.
     let file = File::from(rustix::fs::open(path, OFlags::PATH | OFlags::NOFOLLOW | OFlags::CLOEXEC, Mode::empty())?);
     let found = file.metadata()?;
     if !found.file_type().is_socket() || guest.is_some_and(|guest| !guest.users.has(found.uid())) {
@@ -89,7 +89,7 @@ fn open_file(path: &str, proxy: &Proxy, guest: Option<&Guest>, descriptors: &Fil
     Ok(listener)
 }
 
-/// Changes the directory of `path`: that of a guest only with the rights of whoever owns it there.
+/// Runs `work`, which modifies the directory of `path`. In a guest, it runs as that directory's owner.
 fn in_directory<T>(path: &str, guest: Option<&Guest>, work: impl FnOnce() -> io::Result<T>) -> io::Result<T> {
     match guest.zip(Path::new(path).parent()) {
         Some((guest, directory)) => guest.as_owner(directory, work),
@@ -97,34 +97,34 @@ fn in_directory<T>(path: &str, guest: Option<&Guest>, work: impl FnOnce() -> io:
     }
 }
 
-/// Removes a socket on which nobody listens any more: its process was killed. With a `guest`, this thread is in it.
+/// Removes a stale socket file, whose process was killed. With a `guest`, this thread must have entered it.
 fn remove_unused(path: &str, guest: Option<&Guest>) -> io::Result<()> {
     let is_socket = fs::symlink_metadata(path).is_ok_and(|found| found.file_type().is_socket());
-    if is_socket && refuses(path)? {
+    if is_socket && refuses_connections(path)? {
         ignore_missing(in_directory(path, guest, || fs::remove_file(path)))
     } else {
         Ok(())
     }
 }
 
-/// Removes the file of such a socket on the host.
+/// Removes a stale socket file on the host.
 pub(super) fn remove_on_host(path: &str) -> io::Result<()> {
     remove_unused(path, None)
 }
 
-/// Removes the file of such a socket in the guest with this init.
+/// Removes a stale socket file in the guest with this init.
 pub(super) async fn remove_in_guest(init: Process, path: String) -> io::Result<()> {
     on_thread(move || remove_unused(&path, Some(&enter(init)?))).await
 }
 
-fn refuses(path: &str) -> io::Result<bool> {
-    // A server that is too busy to accept must not hold us.
+fn refuses_connections(path: &str) -> io::Result<bool> {
+    // Non-blocking, so that a server with a full backlog cannot block this check.
     let flags = SockFlag::SOCK_NONBLOCK | SockFlag::SOCK_CLOEXEC;
     let client = socket(AddressFamily::Unix, SockType::Stream, flags, None)?;
     Ok(connect(client.as_raw_fd(), &UnixAddr::new(path)?) == Err(Errno::ECONNREFUSED))
 }
 
-/// Device and inode of what the guest with this init has at `path`. `None` if that is nothing.
+/// Returns the device and inode of `path` in the guest with this init; `None` if it does not exist.
 pub(super) fn identity(init: Process, path: &str) -> Option<(u64, u64)> {
     block_in_place(|| {
         let flags = OFlags::PATH | OFlags::CLOEXEC;

@@ -1,4 +1,4 @@
-//! Passes on connections and datagrams from the sockets of a proxy.
+//! Forwards connections and datagrams from the sockets of a proxy.
 
 use std::collections::HashMap;
 use std::io;
@@ -16,17 +16,17 @@ use tokio::task::JoinSet;
 
 /// How long to wait when no connection can be accepted because file descriptors are exhausted.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
-/// How long a client may be silent until its answers are no longer waited for.
-const SILENCE: Duration = Duration::from_secs(60);
-/// Number of clients that send datagrams to one port. Those of others are dropped meanwhile.
+/// Idle time after which a UDP client's session ends.
+const UDP_IDLE_TIMEOUT: Duration = Duration::from_secs(60);
+/// Maximum number of concurrent UDP clients per port. Datagrams of further clients are dropped.
 const MAX_CLIENTS: usize = 1024;
 /// Number of datagrams that wait for the guest, for each client.
-const QUEUE: usize = 64;
+const UDP_QUEUE_CAPACITY: usize = 64;
 const MAX_DATAGRAM: usize = 65_536;
 
 type Connections = JoinSet<io::Result<()>>;
 
-/// Passes on what arrives at `sockets`, which are those of `proxy`. Returns only if one of them cannot be used.
+/// Forwards traffic from the `sockets` of `proxy`. Returns only if one of them fails.
 pub(super) async fn all(sockets: Vec<OwnedFd>, proxy: &Proxy) -> io::Result<()> {
     let mut serving = JoinSet::new();
     for (socket, (listen, to)) in sockets.into_iter().zip(proxy.routes()) {
@@ -50,11 +50,11 @@ async fn serve(socket: OwnedFd, listen: Socket, to: Socket, tells_client: bool) 
                     tokio::time::sleep(ACCEPT_PAUSE).await;
                     continue;
                 };
-                tune(&client);
-                // Without the greeting, a client could write its own.
+                set_socket_options(&client);
+                // Never forward without the PROXY header: a client could forge its own.
                 let Ok(here) = client.local_addr() else { continue };
-                let greeting = tells_client.then(|| greeting(from, here));
-                add(&mut running, pass(client, to.clone(), greeting));
+                let proxy_header = tells_client.then(|| proxy_header(from, here));
+                add(&mut running, pass(client, to.clone(), proxy_header));
             }
         }
         (Socket::Unix(_), to) => {
@@ -66,8 +66,8 @@ async fn serve(socket: OwnedFd, listen: Socket, to: Socket, tells_client: bool) 
                     tokio::time::sleep(ACCEPT_PAUSE).await;
                     continue;
                 };
-                let greeting = tells_client.then(|| "PROXY UNKNOWN\r\n".to_owned());
-                add(&mut running, pass(client, to.clone(), greeting));
+                let proxy_header = tells_client.then(|| "PROXY UNKNOWN\r\n".to_owned());
+                add(&mut running, pass(client, to.clone(), proxy_header));
             }
         }
         (Socket::Udp(_), Socket::Udp(to)) => {
@@ -80,55 +80,55 @@ async fn serve(socket: OwnedFd, listen: Socket, to: Socket, tells_client: bool) 
 }
 
 fn add(running: &mut Connections, connection: impl Future<Output = io::Result<()>> + Send + 'static) {
-    // Forgets those that have ended.
+    // Reap the finished connections.
     while running.try_join_next().is_some() {}
     running.spawn(connection);
 }
 
-/// Sends small packets at once, and notices when the other end has vanished. The connection also works without.
-fn tune(stream: &TcpStream) {
+/// Enables `TCP_NODELAY` and keepalive. Failures are ignored, as the connection works without them.
+fn set_socket_options(stream: &TcpStream) {
     let _ = stream.set_nodelay(true);
     let _ = setsockopt(stream, sockopt::KeepAlive, &true);
 }
 
 /// The first line of a connection in the PROXY protocol, version 1.
-fn greeting(from: SocketAddr, to: SocketAddr) -> String {
-    // A socket for both families shows IPv4 addresses as IPv6 ones.
+fn proxy_header(from: SocketAddr, to: SocketAddr) -> String {
+    // A dual-stack socket reports IPv4-mapped IPv6 addresses.
     let source = from.ip().to_canonical();
     let target = to.ip().to_canonical();
     let family = if source.is_ipv4() { "TCP4" } else { "TCP6" };
     format!("PROXY {family} {source} {target} {} {}\r\n", from.port(), to.port())
 }
 
-async fn pass<C>(client: C, to: Socket, greeting: Option<String>) -> io::Result<()>
+async fn pass<C>(client: C, to: Socket, proxy_header: Option<String>) -> io::Result<()>
 where
     C: AsyncRead + AsyncWrite + Unpin,
 {
     match to {
         Socket::Tcp(address) => {
             let server = TcpStream::connect(address).await?;
-            tune(&server);
-            join(client, server, greeting).await
+            set_socket_options(&server);
+            join(client, server, proxy_header).await
         }
         Socket::Unix(path) => {
-            // The abstract namespace is where the first byte is zero.
+            // Addresses in the abstract namespace begin with a zero byte.
             let address = path.strip_prefix('@').map(|name| format!("\0{name}"));
-            join(client, UnixStream::connect(address.unwrap_or(path)).await?, greeting).await
+            join(client, UnixStream::connect(address.unwrap_or(path)).await?, proxy_header).await
         }
         Socket::Udp(_) => Err(io::ErrorKind::Unsupported.into()),
     }
 }
 
-async fn join<C, S>(mut client: C, mut server: S, greeting: Option<String>) -> io::Result<()>
+async fn join<C, S>(mut client: C, mut server: S, proxy_header: Option<String>) -> io::Result<()>
 where
     C: AsyncRead + AsyncWrite + Unpin,
     S: AsyncRead + AsyncWrite + Unpin,
 {
-    server.write_all(greeting.unwrap_or_default().as_bytes()).await?;
+    server.write_all(proxy_header.unwrap_or_default().as_bytes()).await?;
     copy_bidirectional(&mut client, &mut server).await.map(drop)
 }
 
-/// Passes on datagrams. Each client has a socket of its own in the guest, so that answers find their way back.
+/// Forwards datagrams. Each client has its own upstream socket, so that replies reach the right client.
 async fn datagrams(socket: UdpSocket, to: SocketAddr, running: &mut Connections) -> io::Result<()> {
     let socket = Arc::new(socket);
     let mut clients: HashMap<SocketAddr, mpsc::Sender<Vec<u8>>> = HashMap::new();
@@ -150,15 +150,15 @@ async fn datagrams(socket: UdpSocket, to: SocketAddr, running: &mut Connections)
         if clients.len() >= MAX_CLIENTS {
             continue;
         }
-        let (sender, waiting) = mpsc::channel(QUEUE);
-        // It is empty, so there is space.
+        let (sender, waiting) = mpsc::channel(UDP_QUEUE_CAPACITY);
+        // Cannot fail: the channel is empty.
         let _ = sender.try_send(datagram);
         clients.insert(client, sender);
         add(running, exchange(socket.clone(), client, to, waiting));
     }
 }
 
-/// Exchanges the datagrams of one client, until it is silent.
+/// Exchanges the datagrams of one client, until it is idle.
 async fn exchange(
     socket: Arc<UdpSocket>,
     client: SocketAddr,
@@ -176,7 +176,7 @@ async fn exchange(
                 None => return Ok(()),
             },
             size = server.recv(&mut buffer) => socket.send_to(&buffer[..size?], client).await?,
-            () = tokio::time::sleep(SILENCE) => return Ok(()),
+            () = tokio::time::sleep(UDP_IDLE_TIMEOUT) => return Ok(()),
         };
     }
 }

@@ -1,4 +1,4 @@
-//! What the process of a proxy writes down about itself before it serves. So none is unknown, whatever ends the agent.
+//! The record that a proxy process writes before it serves, so that no process is unknown if the agent is killed.
 //!
 //! ```text
 //!   STATE/lxc/<id>/proxies/<pid>
@@ -23,10 +23,10 @@ pub(super) const DIRECTORY: &str = "proxies";
 pub(super) struct Record {
     boot: String,
     process: Process,
-    /// Init of the guest that it leads to.
+    /// Init of the guest that the proxy serves.
     pub(super) init: Process,
     pub(super) proxy: Proxy,
-    /// Identifies the socket's file in the guest, if it listens at one there.
+    /// Device and inode of the socket file, if the proxy listens on one in the guest.
     pub(super) file: Option<(u64, u64)>,
 }
 
@@ -47,7 +47,7 @@ impl Record {
         boot_id().is_ok_and(|boot| boot == self.boot) && self.process.alive()
     }
 
-    /// Ends the process, and removes what it leaves. `path` is that of this record.
+    /// Kills the process, and removes its socket file and this record, which is at `path`.
     pub(super) async fn end(&self, path: &Path) -> io::Result<()> {
         if self.runs() {
             self.process.kill()?;
@@ -59,7 +59,7 @@ impl Record {
             Some((Side::Member, path)) => remove_on_host(&path)?,
             Some((Side::Instance, path)) => {
                 let removed = remove_in_guest(self.init, path).await;
-                // Without the guest, the next one that listens there removes it.
+                // If the guest has stopped, the next proxy on that path removes the file.
                 if self.init.alive() {
                     removed?;
                 }

@@ -1,9 +1,9 @@
 //! The process behind one proxy: `PROGRAM proxy DIRECTORY DEVICE INIT SETTINGS`, with its listening sockets as input.
 //!
-//! To connect in the guest, it enters the guest's network: all its new sockets are there from then on. As long as it
-//! runs, it keeps the guest's interfaces, so it must end as soon as the guest does. It has the rights of the guest's root
-//! at most: whoever takes it over has gained nothing on the host. To connect on the host, it needs rights there: those of
-//! nobody or, as servers at unix sockets ask who connects, those that its device names.
+//! To connect in the guest, it enters the guest's network namespace. That keeps the guest's interfaces alive, so it
+//! must exit as soon as the guest does. It has at most the rights of the guest's root, so an attacker who takes it over
+//! gains nothing on the host. To connect on the host, it runs as `nobody` or, because Unix socket servers check their
+//! peer, as the user that its device names.
 
 use std::fs::File;
 use std::io::{self, Write};
@@ -21,7 +21,7 @@ use super::record::Record;
 use super::{READY, pass};
 use crate::process::{PidFd, Process};
 
-/// The user and group that own nothing.
+/// ID of the user `nobody` and its group.
 const NOBODY: u32 = 65_534;
 
 /// Serves a proxy until its guest ends. Call it before there are other threads: they would stay outside the guest.
@@ -43,7 +43,7 @@ pub fn run(arguments: &[String]) -> io::Result<()> {
     };
     let sockets = hand_over::receive(io::stdin())?;
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-    // Fails if the agent no longer waits for it: the next one starts another process.
+    // Fails if the agent no longer waits for this process; the next agent starts a new one.
     writeln!(io::stdout(), "{READY}")?;
     runtime.block_on(async {
         tokio::select! {
@@ -53,7 +53,7 @@ pub fn run(arguments: &[String]) -> io::Result<()> {
     })
 }
 
-/// Enters the guest if it connects there, and gives up all rights that the proxy does not need.
+/// Enters the guest if the proxy connects there, and drops all rights that it does not need.
 fn enter(directory: &Path, device: &str, init: &str, settings: &str) -> io::Result<(PidFd, Proxy)> {
     let init: Process = serde_json::from_str(init)?;
     let proxy: Proxy = serde_json::from_str(settings)?;
@@ -80,7 +80,7 @@ fn enter(directory: &Path, device: &str, init: &str, settings: &str) -> io::Resu
     if is_mapped {
         setns(&users, CloneFlags::CLONE_NEWUSER)?;
     }
-    // Servers at unix sockets may serve root only. A privileged guest's is the host's.
+    // Unix socket servers may accept only root. A privileged guest's root is the host's, so otherwise use `nobody`.
     let usual = if is_mapped || matches!(proxy.connect, Endpoint::Unix(_)) { 0 } else { NOBODY };
     let uid = proxy.connects_as.0.unwrap_or(usual);
     let gid = proxy.connects_as.1.unwrap_or(usual);

@@ -1,4 +1,4 @@
-//! Ways into a guest and out of it: its agent, and its serial port.
+//! Access to a microVM through its guest agent and its serial port.
 
 use std::io;
 
@@ -27,7 +27,7 @@ impl MicroDriver {
         self.host.stamp(id)?.map(|_| self.host.directory(id)).ok_or(Error::NotFound { id })
     }
 
-    /// Client of the agent in a guest that runs. `None` while that is paused.
+    /// Returns a client for a running guest's agent; `None` while the guest is paused.
     async fn agent(&self, id: InstanceId) -> Result<Option<Agent>, Error> {
         let (state, _) = self.state(id, self.running(id).await?).await;
         (state != State::Frozen).then(|| self.host.agent(id)).transpose()
@@ -37,11 +37,12 @@ impl MicroDriver {
         self.agent(id).await?.ok_or(Error::Frozen { id })
     }
 
-    /// What the agent in a guest reports. Without an answer from it, its interfaces as the host sees them.
+    /// Returns the guest agent's report or, without an answer, the interfaces as the host sees them.
     pub(super) async fn reported_links(&self, id: InstanceId) -> Result<Links, Error> {
         let agent = self.agent(id).await?;
         let record = self.host.record(id)?;
-        if let Some(agent) = agent.filter(|_| !record.ignores_agent)
+        if let Some(agent) = agent
+            && !record.ignores_agent
             && let Some(reported) = agent.report().await?
         {
             return Ok(reported);
@@ -50,7 +51,7 @@ impl MicroDriver {
         Ok(Links::Reported { links, processes: 0, measured: None })
     }
 
-    /// Listens where the monitor passes on the calls of its guest.
+    /// Listens on the socket to which the monitor forwards the guest's calls.
     pub(super) fn open_calls(&self, id: InstanceId) -> Result<(), Error> {
         let path = self.host.vsock(id, &format!("{VSOCK_SOCKET}_{HOST_PORT}"));
         self.sockets

@@ -16,10 +16,10 @@ use super::MicroDriver;
 use super::host::Record;
 use crate::hardware::Hardware;
 
-/// How long a guest may take to give these bytes back, and how often it is asked.
+/// A balloon request fails if the guest does not release `MIN_BALLOON_PROGRESS` bytes within this time.
 const BALLOON_TIMEOUT: Duration = Duration::from_secs(8);
-const PROGRESS: u64 = 8 << 20;
-const POLL: Duration = Duration::from_millis(50);
+const MIN_BALLOON_PROGRESS: u64 = 8 << 20;
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Limits of the monitor's process, as opposed to those of the VM.
 pub(super) fn processor_limits(guest: &GuestSpec) -> Limits {
@@ -31,7 +31,7 @@ fn refused(id: InstanceId, detail: String) -> Error {
 }
 
 impl MicroDriver {
-    /// Gives a running guest what it can take, each limit by itself. Returns why the rest failed.
+    /// Applies the possible changes to a running guest, each limit independently. Returns the errors of the rest.
     pub(super) async fn change_guest(&self, guest: &GuestSpec) -> Result<Vec<Error>, Error> {
         let id = guest.id;
         let vm = guest.vm()?;
@@ -48,7 +48,7 @@ impl MicroDriver {
         }
         match self.hardware(guest).await {
             Ok(wanted) => failed.extend(self.change_hardware(id, &record.hardware, &wanted).await),
-            // QEMU will run it next, and is able to.
+            // The VM will next start in QEMU, which supports this configuration.
             Err(error) if vm.micro.is_none() => failed.push(refused(id, error.user_message())),
             Err(error) => failed.push(error),
         }
@@ -63,7 +63,7 @@ impl MicroDriver {
         later.extend((wanted.memory > has.memory).then(|| format!("{LIMITS_MEMORY} above {} MiB", has.memory >> 20)));
         let waits = |what| refused(id, format!("{what}: a microVM applies this at its next start"));
         let mut failed: Vec<Error> = later.into_iter().map(waits).collect();
-        // This cannot wait: its volume would count as unused, and could be deleted under the guest.
+        // A removal cannot be deferred: the volume would count as unused, and could be deleted while the guest uses it.
         let keeps = |name| refused(id, format!("device {name}: a microVM cannot lose it while it runs: stop it first"));
         failed.extend(lost.into_iter().map(keeps));
         for disk in wanted.disks.iter().filter(|disk| has.disks.iter().any(|own| own.name == disk.name)) {
@@ -85,7 +85,7 @@ impl MicroDriver {
             if status.memory <= memory {
                 return Ok(());
             }
-            if status.memory.saturating_add(PROGRESS) <= least {
+            if status.memory.saturating_add(MIN_BALLOON_PROGRESS) <= least {
                 (least, since) = (status.memory, Instant::now());
             }
             if status.stage != Stage::Running || since.elapsed() > BALLOON_TIMEOUT {
@@ -95,11 +95,11 @@ impl MicroDriver {
                     format!("limits.memory: the guest still has {} MiB: {why}", status.memory >> 20),
                 ));
             }
-            tokio::time::sleep(POLL).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
 
-    /// Lets programs in the guest call their host, or no longer.
+    /// Enables or disables the guest API.
     async fn change_access(&self, guest: &GuestSpec, record: &Record) -> Result<(), Error> {
         let id = guest.id;
         let share = record.state.join("config");

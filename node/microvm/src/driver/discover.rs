@@ -21,8 +21,8 @@ use crate::monitor::{LOG, printable};
 const STATUS_TIMEOUT: Duration = Duration::from_secs(1);
 
 impl MicroDriver {
-    /// Returns the last start, and its monitor if that is alive; adopts one that this driver did not know. Only a caller that may
-    /// `resolve` a start, as no other operation is at it, finds a guest whose start was interrupted.
+    /// Returns the last start, and its monitor if that is alive; adopts a monitor that this driver did not know. An
+    /// interrupted start is resolved only with `resolve`, which requires that no other operation works on the instance.
     pub(super) async fn discover(
         &self,
         id: InstanceId,
@@ -37,13 +37,13 @@ impl MicroDriver {
             last.as_ref().and_then(|last| last.init.filter(|process| last.boot == self.boot && process.alive()));
         if let Some((last, process)) = last.as_ref().zip(process) {
             self.watcher.watch(WatchTarget { id, process: last.monitor.unwrap_or(process), init: Some(process) });
-            self.carers.look_after(id, process, None);
+            self.running_guests.supervise(id, process, None);
         }
         Ok((last, process))
     }
 
-    /// Finds out how a start ended that a crash has interrupted. A VM that has run, or has its memory, is adopted; any other
-    /// is removed. One whose monitor does not answer counts as running until that does, so that it can be killed.
+    /// Determines the outcome of a start that a crash interrupted. A VM that has run, or has its memory, is adopted;
+    /// any other is removed. A VM whose monitor does not answer counts as running, so that it can be killed.
     async fn resolve_start(&self, id: InstanceId, Run { mut last, starting }: Run) -> Result<Option<Started>, Error> {
         let directory = self.host.directory(id);
         let start = starting.map(|starting| starting.start).or(last.as_ref().map(|last| last.start)).unwrap_or(0);
@@ -58,7 +58,7 @@ impl MicroDriver {
     }
 
     /// Like [`Self::discover`], for callers that do not hold the lock of the instance.
-    async fn look(&self, id: InstanceId) -> Result<(Option<Started>, Option<Process>), Error> {
+    async fn discover_unlocked(&self, id: InstanceId) -> Result<(Option<Started>, Option<Process>), Error> {
         let is_starting = self.host.directory(id).run().is_ok_and(|run| run.is_none_or(|run| run.starting.is_some()));
         let lock = is_starting.then(|| self.locks.try_lock(id)).flatten();
         self.discover(id, lock.is_some()).await
@@ -67,10 +67,10 @@ impl MicroDriver {
     /// The monitor of a guest that runs, or is paused.
     pub(super) async fn running(&self, id: InstanceId) -> Result<Process, Error> {
         self.host.stamp(id)?.ok_or(Error::NotFound { id })?;
-        self.look(id).await?.1.ok_or(Error::NotRunning { id })
+        self.discover_unlocked(id).await?.1.ok_or(Error::NotRunning { id })
     }
 
-    /// The state, and the problem if the monitor has paused the guest by itself, or that has crashed.
+    /// Returns the state, and the reason if the monitor has paused the guest by itself or the guest has crashed.
     pub(super) async fn state(&self, id: InstanceId, process: Process) -> (State, Option<String>) {
         match self.host.monitor(id).status().await {
             Ok(status) if status.stage == Stage::Running => {
@@ -88,13 +88,16 @@ impl MicroDriver {
 
     pub(super) async fn status(&self, stamp: &Stamp) -> Result<GuestStatus, Error> {
         let id = stamp.id;
-        let (last, process) = self.look(id).await?;
+        let (last, process) = self.discover_unlocked(id).await?;
         let (state, mut problem) = match process {
             None => (State::Stopped, None),
             Some(process) => self.state(id, process).await,
         };
         let same_boot = last.as_ref().is_some_and(|last| last.boot == self.boot);
-        if let Some(last) = last.as_ref().filter(|_| same_boot && state == State::Stopped) {
+        if let Some(last) = last.as_ref()
+            && same_boot
+            && state == State::Stopped
+        {
             if let Some(shell) = last.monitor {
                 shell.ended_within(STATUS_TIMEOUT).await.map_err(step(id, "wait for the exit status"))?;
             }
@@ -109,7 +112,7 @@ impl MicroDriver {
             state,
             start: last.as_ref().map_or(0, |last| last.start),
             generation: stamp.generation,
-            pid: process.filter(|_| state != State::Stopped).map(|process| process.pid),
+            pid: if state == State::Stopped { None } else { process.map(|process| process.pid) },
             started_at: last.map(|last| last.at),
             same_boot,
             failure: problem,

@@ -1,4 +1,4 @@
-//! Where the parts of a microVM are on its host.
+//! Host resources of a microVM: its runtime directory, cgroup, monitor and sockets.
 
 use std::io;
 use std::path::PathBuf;
@@ -26,7 +26,7 @@ pub(super) struct Record {
     pub(super) hardware: Hardware,
     /// The directory for its state, on its volume.
     pub(super) state: PathBuf,
-    /// Whether its agent is not asked for what it measures.
+    /// Whether the guest agent's metrics are not requested.
     pub(super) ignores_agent: bool,
     /// Whether it resumes with its memory state, but has not run yet. Its interfaces may be down.
     pub(super) arrives: bool,
@@ -42,7 +42,7 @@ pub(super) struct Host {
     pub(super) shared: Arc<Shared>,
 }
 
-/// Does work that waits for a disk.
+/// Runs disk I/O on a blocking thread.
 pub(super) async fn blocking<T: Send + 'static>(
     work: impl FnOnce() -> io::Result<T> + Send + 'static,
 ) -> io::Result<T> {

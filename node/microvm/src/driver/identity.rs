@@ -1,8 +1,9 @@
 //! A copy that resumes with the memory of its source needs its own identity. Its monitor gives it a new generation ID,
 //! and keeps its links down until its drivers have read their new addresses. A script in the guest does the rest.
 //!
-//! A file in the runtime directory holds the script's arguments until that has run, also for a later driver. A copy that cannot
-//! learn who it is does not run on as its source: it is stopped, and another file says why.
+//! A file in the runtime directory holds the script's arguments until the script has run, so that a later driver can
+//! finish. A copy that cannot get its own identity must not keep running as its source: it is stopped, and another file
+//! records why.
 
 use std::io;
 use std::time::{Duration, Instant};
@@ -22,15 +23,15 @@ use super::host::Host;
 const FILE: &str = "identity";
 const FAILURE: &str = "identity.failed";
 const SCRIPT: &str = include_str!("identity.sh");
-/// How long a copy may run without its identity. The script waits for the guest's own programs, and those for leases.
+/// How long a copy may run without its identity. The script waits for the guest's own programs and DHCP clients.
 const TIMEOUT: Duration = Duration::from_secs(180);
-/// How long a start waits for that. It is over only for a copy that was paused meanwhile, as by a full pool.
+/// How long a start waits for the identity. It expires only if the copy was paused meanwhile, as by a full pool.
 pub(super) const START_TIMEOUT: Duration = Duration::from_secs(200);
 /// Shortest and longest delay between attempts.
-const RETRY: Duration = Duration::from_millis(5);
-const MAX_RETRY: Duration = Duration::from_secs(1);
+const MIN_RETRY_DELAY: Duration = Duration::from_millis(5);
+const MAX_RETRY_DELAY: Duration = Duration::from_secs(1);
 
-/// Writes down whether the guest that is about to start is a `copy`.
+/// Records whether the guest that is about to start is a `copy`.
 pub(super) fn note(directory: &Directory, copy: Option<&GuestSpec>) -> io::Result<()> {
     ignore_missing(fs::remove_file(directory.file(FAILURE)))?;
     let Some(guest) = copy else { return ignore_missing(fs::remove_file(directory.file(FILE))) };
@@ -38,7 +39,7 @@ pub(super) fn note(directory: &Directory, copy: Option<&GuestSpec>) -> io::Resul
     directory.write_if_changed(FILE, &format!("{}\n{machine_id}", guest.hostname))
 }
 
-/// Whether the guest still takes itself for its source.
+/// Whether the guest still has its source's identity.
 pub(super) fn is_pending(directory: &Directory) -> bool {
     fs::exists(directory.file(FILE))
 }
@@ -62,7 +63,7 @@ pub(super) async fn renew(host: &Host, id: InstanceId, process: Process) {
     };
     let why =
         format!("the fork did not get its own identity, and was stopped: {why}. Its next start boots it from its disk");
-    // Even without the reason, it has to stop.
+    // Stop the VM even if the reason cannot be recorded.
     let _ = directory.write_if_changed(FAILURE, &why);
     if let Err(error) = kill(id, process).await {
         tracing::error!(instance = %id, %error, "cannot stop a fork that still has its source's identity");
@@ -72,7 +73,7 @@ pub(super) async fn renew(host: &Host, id: InstanceId, process: Process) {
 /// Returns the exit code of the script, or `None` if the guest has run for too long without one.
 async fn run(host: &Host, id: InstanceId, arguments: &str) -> Option<i32> {
     let mut begun = Instant::now();
-    let mut backoff = Backoff::new(RETRY, MAX_RETRY);
+    let mut backoff = Backoff::new(MIN_RETRY_DELAY, MAX_RETRY_DELAY);
     loop {
         let left = TIMEOUT.checked_sub(begun.elapsed())?;
         if host.monitor(id).status().await.is_ok_and(|status| status.stage != Stage::Running) {
@@ -88,7 +89,7 @@ async fn run(host: &Host, id: InstanceId, arguments: &str) -> Option<i32> {
     }
 }
 
-/// Waits until a guest that runs knows who it is, or has ended. Nothing else can be done with it meanwhile, hence the `limit`.
+/// Waits until a running guest has its own identity, or has exited. This blocks other operations, hence the `limit`.
 pub(super) async fn wait(directory: &Directory, process: Process, limit: Duration) -> Result<(), Error> {
     let begun = Instant::now();
     while is_pending(directory) {
@@ -100,7 +101,7 @@ pub(super) async fn wait(directory: &Directory, process: Process, limit: Duratio
             let why = "the fork was paused before it had its own identity, and will get one when it runs again";
             return Err(Error::Host(format!("{why}: check whether its storage pool is full")));
         }
-        tokio::time::sleep(RETRY).await;
+        tokio::time::sleep(MIN_RETRY_DELAY).await;
     }
     Ok(())
 }
@@ -116,9 +117,9 @@ mod tests {
         std::fs::create_dir(directory.path()).unwrap();
         std::fs::write(directory.file(FILE), "v1").unwrap();
         let alive = Process::find(std::process::id()).unwrap();
-        let error = wait(&directory, alive, RETRY).await.unwrap_err().user_message();
+        let error = wait(&directory, alive, MIN_RETRY_DELAY).await.unwrap_err().user_message();
         assert!(error.contains("was paused before it had its own identity"), "{error}");
         note(&directory, None).unwrap();
-        wait(&directory, alive, RETRY).await.unwrap();
+        wait(&directory, alive, MIN_RETRY_DELAY).await.unwrap();
     }
 }

@@ -31,38 +31,38 @@ use crate::hardware::ROOT;
 use crate::saved::Description;
 
 const RECEIVE: &str = "receive its memory";
-/// How long the connection for the memory may take to end.
-const LAST_WORDS: Duration = Duration::from_secs(1);
-/// Bytes that are passed on at a time.
+/// How long the memory connection may take to deliver its last message and close.
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
+/// Size of the copy buffers in bytes.
 const BUFFER: usize = 256 << 10;
 
-/// A disk, opened here, with its name and the connection for what changes on it.
-type DiskLine = (String, File, Box<dyn ByteStream>);
+/// A disk's name, its open file, and the connection for its changes.
+type DiskConnection = (String, File, Box<dyn ByteStream>);
 
 fn parse(description: &str) -> Result<Description, Error> {
     serde_json::from_str(description)
         .map_err(|error| Error::Unsupported(format!("cannot parse the VM's description: {error}")))
 }
 
-/// Returns a socket for the monitor, and the task that connects it to the line.
+/// Returns a socket for the monitor, and the task that copies between it and the connection `line`.
 fn pump(mut line: Box<dyn ByteStream>) -> io::Result<(UnixStream, Task<()>)> {
     let (theirs, ours) = UnixStream::pair()?;
     ours.set_nonblocking(true)?;
     let mut ours = tokio::net::UnixStream::from_std(ours)?;
-    // The monitor says what follows from an error.
+    // Errors are ignored here, because the monitor reports their effect.
     let copy =
         async move { drop(tokio::io::copy_bidirectional_with_sizes(&mut ours, &mut line, BUFFER, BUFFER).await) };
     Ok((theirs, spawn("memory of a microVM", copy)))
 }
 
 impl MicroDriver {
-    /// Opens the disks that have lines, the root disk first. Returns them after the line for the memory.
+    /// Opens the disks that have connections, the root disk first. Returns the memory connection and the disks.
     fn open_disks(
         &self,
         id: InstanceId,
         lines: Lines,
         writes: bool,
-    ) -> Result<(Box<dyn ByteStream>, Vec<DiskLine>), Error> {
+    ) -> Result<(Box<dyn ByteStream>, Vec<DiskConnection>), Error> {
         block_in_place(|| {
             let disks = self.host.record(id)?.hardware.disks;
             let open = |(name, line): (String, Box<dyn ByteStream>)| {
@@ -80,7 +80,7 @@ impl MicroDriver {
         })
     }
 
-    /// Waits until the disks that it writes to are flushed to the host's disk: the source soon deletes its copies.
+    /// Flushes the VM's writable disks to the host's disk: the source soon deletes its copies.
     async fn sync_disks(&self, id: InstanceId) -> Result<(), Error> {
         let disks = self.host.record(id)?.hardware.disks;
         let sync =
@@ -102,7 +102,7 @@ impl Migratable for MicroDriver {
 
     async fn track(&self, id: InstanceId, volume: Option<&Disk>) -> Result<(), Error> {
         match self.running(id).await {
-            // Nothing changes any more.
+            // A stopped VM writes nothing that would need tracking.
             Err(Error::NotRunning { .. } | Error::NotFound { .. }) => return Ok(()),
             running => running?,
         };
@@ -118,12 +118,12 @@ impl Migratable for MicroDriver {
 
     async fn expect(&self, guest: &GuestSpec, description: &str) -> Result<(), Error> {
         let _lock = self.locks.lock(guest.id).await;
-        let there = parse(description)?;
-        let is_copy = there.identity != Some(guest.id);
-        let hardware = self.hardware(guest).await?.like(&there.hardware, is_copy);
+        let source_vm = parse(description)?;
+        let is_copy = source_vm.identity != Some(guest.id);
+        let hardware = self.hardware(guest).await?.like(&source_vm.hardware, is_copy);
         let hardware = hardware.map_err(|why| Error::Unsupported(format!("{why}: restart it first")))?;
         self.make(guest, Plan { hardware, source: Source::Move, is_copy }, None).await?;
-        // Most of the disk was just copied. Later, the VM would be paused for as long as this takes.
+        // Flush now, as most of the disk was just copied. A later flush would add to the downtime.
         self.sync_disks(guest.id).await
     }
 
@@ -135,18 +135,18 @@ impl Migratable for MicroDriver {
             futures_util::future::try_join_all(disks.into_iter().map(|(_, file, line)| disk::receive(file, line)));
         // The source sends the end of the memory only after the last change was acknowledged.
         tokio::select! {
-            received = monitor.ask_with::<()>(RECEIVE, Request::Receive, Some(socket.as_fd())) => received?,
+            received = monitor.request_with_file::<()>(RECEIVE, Request::Receive, Some(socket.as_fd())) => received?,
             Err(error) = written => return Err(step(id, "receive the changes of its disk")(error)),
         }
         drop(socket);
         // The monitor's last message may still be in transit: without it, the source would consider the migration
         // failed.
-        let _ = tokio::time::timeout(LAST_WORDS, pump.join()).await;
+        let _ = tokio::time::timeout(CLOSE_TIMEOUT, pump.join()).await;
         Ok(())
     }
 
     async fn keep_packets(&self, id: InstanceId) -> Result<(), Error> {
-        // Those on bridges have no filters here yet.
+        // Skip interfaces on bridges: they have no filters here yet.
         for card in self.host.record(id)?.hardware.cards.iter().filter(|card| card.tap.bridge.is_none()) {
             card.tap.bring_up(&*self.host.runner).await.map_err(command_error(id, "attach to the network"))?;
         }

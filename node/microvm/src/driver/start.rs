@@ -30,38 +30,38 @@ use basalt_vmm::protocol::{Request, VSOCK_DIRECTORY, VSOCK_SOCKET};
 
 use super::change::processor_limits;
 use super::host::{Record, blocking};
-use super::supervise::BEHIND;
+use super::supervise::CLOCK_BEHIND_MARKER;
 use super::{MicroDriver, identity};
 use crate::hardware::Hardware;
 use crate::monitor::{LOG, SOCKET};
 use crate::saved;
 
 /// The longest path of a Unix socket.
-const SOCKET_PATH: usize = 107;
+const MAX_SOCKET_PATH: usize = 107;
 const CONFIG: &str = "vmm.json";
 
 /// Where the memory of a new VM comes from.
 #[derive(Debug)]
 pub(super) enum Source {
-    /// It boots.
+    /// The VM boots a kernel.
     Kernel,
     File(Arc<File>),
-    /// The source will send it.
+    /// The source of a live migration sends the memory.
     Move,
 }
 
-/// How a VM begins.
+/// How to start a VM.
 #[derive(Debug)]
 pub(super) struct Plan {
     pub(super) hardware: Hardware,
     pub(super) source: Source,
-    /// Whether the guest takes itself for another instance.
+    /// Whether the memory comes from another instance, so that the guest needs a new identity.
     pub(super) is_copy: bool,
 }
 
 impl MicroDriver {
-    /// Writes the runtime directory, after checking the epoch and whether the guest could be started. A running guest gets what it
-    /// can take.
+    /// Writes the runtime directory, after checking the epoch and that the guest could start. Applies the possible
+    /// changes to a running guest.
     pub(super) async fn prepare_guest(&self, guest: &GuestSpec) -> Result<(), Error> {
         let id = guest.id;
         let old = self.host.stamp(id)?;
@@ -74,7 +74,7 @@ impl MicroDriver {
             false => self.hardware(guest).await.map(|_| None)?,
         };
         let host_names = guest.nics.iter().map(|nic| nic.host_name.clone()).collect();
-        // A guest that has neither all of the new generation nor all of the old one has none.
+        // A partly applied configuration is recorded without a generation.
         let generation = if failure.is_some() { Generation::default() } else { guest.generation };
         let stamp = Stamp { id, epoch: guest.epoch, generation, host_names };
         if old.as_ref() != Some(&stamp) {
@@ -96,7 +96,7 @@ impl MicroDriver {
         blocking(write).await.map_err(step(id, "write the record"))
     }
 
-    /// What a guest would boot with; the error says what is missing on this host.
+    /// Returns the hardware that a guest would boot with. The error says what is missing on this host.
     pub(super) async fn hardware(&self, guest: &GuestSpec) -> Result<Hardware, Error> {
         let hardware = Hardware::of(guest)?;
         let vm = guest.vm()?;
@@ -116,7 +116,7 @@ impl MicroDriver {
             }
         }
         let longest = self.host.vsock(guest.id, VSOCK_SOCKET);
-        if longest.as_os_str().len() >= SOCKET_PATH {
+        if longest.as_os_str().len() >= MAX_SOCKET_PATH {
             return Err(Error::Host(format!(
                 "{} is too long for a socket: choose a shorter state directory",
                 longest.display()
@@ -142,7 +142,7 @@ impl MicroDriver {
         let Some(plan) = self.saved_plan(guest, &hardware).await? else {
             return self.make(guest, Plan { hardware, source: Source::Kernel, is_copy: false }, last).await;
         };
-        // It begins as it was. What has changed since then applies to it once it runs, as to any running guest.
+        // The VM resumes with its saved hardware. Clear the generation, so that later changes are applied once it runs.
         self.write_stamp(Stamp { generation: Generation::default(), ..stamp }).await?;
         self.make(guest, plan, last).await?;
         self.resume_guest(id).await?;
@@ -152,7 +152,7 @@ impl MicroDriver {
         }
     }
 
-    /// Makes a VM, and lets it run if it boots. `last` is the start before.
+    /// Creates a VM, and lets it run if it boots a kernel. `last` is the previous start.
     pub(super) async fn make(&self, guest: &GuestSpec, plan: Plan, last: Option<Started>) -> Result<(), Error> {
         let id = guest.id;
         let directory = self.host.directory(guest.id);
@@ -162,7 +162,7 @@ impl MicroDriver {
         directory.write_starting(last.clone(), starting).map_err(step(id, "write the record"))?;
         let made = async {
             self.launch(guest, &plan).await?;
-            self.fill(id, &plan).await
+            self.load_guest(id, &plan).await
         };
         let process = match made.await {
             Ok(process) => process,
@@ -176,7 +176,7 @@ impl MicroDriver {
             Source::File(file) => Some(file),
             Source::Kernel | Source::Move => None,
         };
-        self.carers.look_after(id, process, memory);
+        self.running_guests.supervise(id, process, memory);
         directory
             .write_run(Some(started(&directory, guest.start, &self.boot, process)))
             .map_err(step(id, "write the record"))?;
@@ -195,18 +195,19 @@ impl MicroDriver {
         self.host.write_record(id, &record)?;
         let config = plan.hardware.config(guest, directory.path())?;
         let write = || {
-            for name in [SOCKET, "pid", "status", CONFIG, BEHIND] {
+            for name in [SOCKET, "pid", "status", CONFIG, CLOCK_BEHIND_MARKER] {
                 ignore_missing(fs::remove_file(directory.file(name)))?;
             }
-            // Users may ask why the last run ended only after the next start: `boot.autorestart` does not wait.
+            // Keep the previous log: `boot.autorestart` restarts the VM before users can ask why it stopped.
             ignore_missing(fs::rename(directory.file(LOG), directory.file("vmm.log.old")))?;
             fs::create_dir_all(directory.file(VSOCK_DIRECTORY))?;
             if matches!(plan.source, Source::File(_)) {
-                fs::create(directory.file(BEHIND))?;
+                fs::create(directory.file(CLOCK_BEHIND_MARKER))?;
             }
             identity::note(&directory, if plan.is_copy { Some(guest) } else { None })?;
             fs::write(directory.file(CONFIG), serde_json::to_vec(&config)?)?;
-            // The monitor inherits it: we can connect at once, and notice if that ends before it answers.
+            // The monitor inherits the listening socket, so we can connect at once, and notice if it exits before it
+            // answers.
             UnixListener::bind(directory.file(SOCKET))
         };
         let socket = write().map_err(step(id, "write the runtime directory"))?.into();
@@ -218,8 +219,8 @@ impl MicroDriver {
         launch.run(&*self.host.runner).await.map_err(command_error(id, "start"))
     }
 
-    /// Gives an empty VM its guest, and its networks.
-    async fn fill(&self, id: InstanceId, plan: &Plan) -> Result<Process, Error> {
+    /// Attaches the interfaces of an empty VM, and loads its kernel or saved memory.
+    async fn load_guest(&self, id: InstanceId, plan: &Plan) -> Result<Process, Error> {
         let monitor = self.host.monitor(id);
         let runner = &*self.host.runner;
         // Its taps exist once it answers.
@@ -227,7 +228,8 @@ impl MicroDriver {
         let process = process_of(&monitor.directory).ok_or(Error::NotRunning { id })?;
         for card in &plan.hardware.cards {
             match plan.source {
-                // Its network needs a moment to learn of it, and does so while the guest still runs on the source.
+                // Register early, while the guest still runs on the source: the network needs a moment to learn of the
+                // port.
                 Source::Move => card.tap.register(runner).await,
                 Source::Kernel | Source::File(_) => {
                     card.tap.attach(runner).await.map_err(command_error(id, "attach to the network"))?
@@ -240,8 +242,9 @@ impl MicroDriver {
                 monitor.notify("start", Request::Resume).await?;
             }
             Source::File(file) => {
-                let restored =
-                    monitor.ask_with::<()>("restore its saved memory", Request::Restore, Some(file.as_fd())).await;
+                let restored = monitor
+                    .request_with_file::<()>("restore its saved memory", Request::Restore, Some(file.as_fd()))
+                    .await;
                 restored.map_err(|error| Error::Host(format!("{}. {}", error.user_message(), REMEDY)))?;
             }
             Source::Move => {}
@@ -261,7 +264,7 @@ impl MicroDriver {
     /// Resumes a paused VM: after a pause, from saved memory, on the target, or on the source.
     pub(super) async fn resume_guest(&self, id: InstanceId) -> Result<(), Error> {
         let record = self.host.record(id)?;
-        // It would not match the disk any more.
+        // Delete the saved memory, which will no longer match the disk.
         let state = record.state.clone();
         blocking(move || saved::remove(&state)).await.map_err(step(id, "delete its saved memory"))?;
         if !record.arrives {
@@ -271,10 +274,10 @@ impl MicroDriver {
             card.tap.bring_up(&*self.host.runner).await.map_err(command_error(id, "attach to the network"))?;
         }
         self.host.monitor(id).notify("resume", Request::Resume).await?;
-        self.carers.welcome(id);
+        self.running_guests.announce_on_networks(id);
         self.host.write_record(id, &Record { arrives: false, ..record })
     }
 }
 
-/// What to do if a VM cannot use its memory.
+/// Remedy for saved memory that cannot be restored.
 pub(super) const REMEDY: &str = "`start --stateless` discards its saved memory";

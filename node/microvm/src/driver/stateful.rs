@@ -1,7 +1,7 @@
 //! Memory of VMs on their volumes: see [`basalt_driver::Stateful`], and [`crate::saved`] for the files.
 //!
-//! **Failure.** The guest is paused while its file is written. If the agent is killed meanwhile, the next one resumes it, and the
-//! file never counts. A VM that cannot use its file has not run, and keeps it.
+//! **Failure.** The guest is paused while its file is written. If the agent is killed meanwhile, the next agent resumes
+//! the guest, and the file is never used. A VM that cannot restore its file has not run, and keeps the file.
 
 use std::os::fd::AsFd;
 use std::path::Path;
@@ -39,7 +39,8 @@ impl MicroDriver {
         })
     }
 
-    /// How a guest begins whose memory was saved, and that would otherwise boot with this hardware. `None` if there is none.
+    /// Returns the plan to resume from saved memory, or `None` if there is none. `now` is the hardware for a normal
+    /// boot.
     pub(super) async fn saved_plan(&self, guest: &GuestSpec, now: &Hardware) -> Result<Option<Plan>, Error> {
         let directory = guest.vm()?.state.clone();
         let refuse = |why: String| format!("it cannot restore its saved memory: {why}. {REMEDY}");
@@ -61,7 +62,7 @@ impl MicroDriver {
         let directory = self.host.record(id)?.state;
         let place = directory.clone();
         let file = blocking(move || saved::begin(&place)).await.map_err(step(id, SAVE))?;
-        self.host.monitor(id).ask_with::<()>(SAVE, Request::Save { limit }, Some(file.as_fd())).await?;
+        self.host.monitor(id).request_with_file::<()>(SAVE, Request::Save { limit }, Some(file.as_fd())).await?;
         blocking(move || saved::commit(&directory, &head)).await.map_err(step(id, SAVE))
     }
 }

@@ -1,6 +1,6 @@
-//! What is done for a guest while it runs.
+//! Background tasks for running guests.
 //!
-//! **Failure.** A reboot that is missed costs the guest one more, if its image has files for cloud-init.
+//! **Failure.** If a reboot notice is missed, a guest whose image has cloud-init files reboots once more.
 
 use std::collections::BTreeMap;
 use std::fs::File;
@@ -19,82 +19,83 @@ use tokio::sync::mpsc;
 use super::host::{Host, blocking};
 use super::identity;
 
-/// A file in the runtime directory of a guest whose clock still stands where its memory was saved.
-pub(super) const BEHIND: &str = "behind";
+/// Marker file in the runtime directory: the guest's clock still shows the time at which its memory was saved.
+pub(super) const CLOCK_BEHIND_MARKER: &str = "behind";
 /// Delay between attempts to connect.
-const RETRY: Duration = Duration::from_secs(1);
-/// Delays before each announcement of a guest that has come here, in milliseconds: the first ones may be lost.
+const RETRY_INTERVAL: Duration = Duration::from_secs(1);
+/// Delays in milliseconds before each network announcement of a resumed guest. The first ones may be lost.
 const ANNOUNCEMENTS: [u64; 5] = [0, 50, 100, 250, 600];
 
 /// The tasks for one run of a guest.
 #[derive(Debug)]
-struct Carer {
+struct GuestTasks {
     process: Process,
-    care: Task<()>,
-    welcome: Option<Task<()>>,
+    supervision: Task<()>,
+    announce_on_networks: Option<Task<()>>,
 }
 
 #[derive(Debug)]
-pub(super) struct Carers {
+pub(super) struct RunningGuests {
     host: Arc<Host>,
     wakeups: mpsc::Sender<Event>,
-    all: Mutex<BTreeMap<InstanceId, Carer>>,
+    all: Mutex<BTreeMap<InstanceId, GuestTasks>>,
 }
 
-impl Carers {
+impl RunningGuests {
     pub(super) fn new(host: Arc<Host>, wakeups: mpsc::Sender<Event>) -> Self {
-        Carers { host, wakeups, all: Mutex::default() }
+        RunningGuests { host, wakeups, all: Mutex::default() }
     }
 
-    fn all(&self) -> MutexGuard<'_, BTreeMap<InstanceId, Carer>> {
+    fn all(&self) -> MutexGuard<'_, BTreeMap<InstanceId, GuestTasks>> {
         self.all.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Looks after a guest until its monitor ends, unless that is done already. `memory` is the saved memory that it has just got.
-    pub(super) fn look_after(&self, id: InstanceId, process: Process, memory: Option<Arc<File>>) {
+    /// Supervises a guest until its monitor exits, unless it is already supervised. `memory` is the saved memory that
+    /// it has just resumed from.
+    pub(super) fn supervise(&self, id: InstanceId, process: Process, memory: Option<Arc<File>>) {
         let mut all = self.all();
-        if all.get(&id).is_some_and(|carer| carer.process == process) {
+        if all.get(&id).is_some_and(|tasks| tasks.process == process) {
             return;
         }
-        all.retain(|_, carer| !carer.care.is_finished());
+        all.retain(|_, tasks| !tasks.supervision.is_finished());
         let host = Arc::clone(&self.host);
         let wakeups = self.wakeups.clone();
-        let care = spawn("care for a microVM", async move {
+        let supervision = spawn("care for a microVM", async move {
             let work = async { tokio::join!(listen(&host, &wakeups, id), catch_up(&host, id, process)) };
-            // Neither arm loses anything: the guest is gone.
+            // Cancelling either arm is safe: the guest is gone.
             tokio::select! {
                 _ = process.ended() => {}
                 _ = Box::pin(work) => {}
             }
-            // Until here, other copies get the same.
+            // While the file is held, other copies share it.
             drop(memory);
         });
-        all.insert(id, Carer { process, care, welcome: None });
+        all.insert(id, GuestTasks { process, supervision, announce_on_networks: None });
     }
 
     /// Notifies a guest's networks that it now runs here.
-    pub(super) fn welcome(&self, id: InstanceId) {
+    pub(super) fn announce_on_networks(&self, id: InstanceId) {
         let monitor = self.host.monitor(id);
         let announce = async move {
             for delay in ANNOUNCEMENTS {
                 tokio::time::sleep(Duration::from_millis(delay)).await;
-                // It may have ended.
+                // The guest may have stopped.
                 let _ = monitor.notify("announce it", Request::Announce).await;
             }
         };
-        if let Some(carer) = self.all().get_mut(&id) {
-            carer.welcome = Some(spawn("announce a microVM", announce));
+        if let Some(tasks) = self.all().get_mut(&id) {
+            tasks.announce_on_networks = Some(spawn("announce a microVM", announce));
         }
     }
 }
 
-/// Notifies a guest of what changed while its memory was saved.
+/// Updates a resumed guest's identity, clock and guest API settings.
 async fn catch_up(host: &Host, id: InstanceId, process: Process) {
     identity::renew(host, id, process).await;
-    let behind = host.directory(id).file(BEHIND);
+    let behind = host.directory(id).file(CLOCK_BEHIND_MARKER);
     if fs::exists(&behind) {
         set_clock(id, || host.agent(id).ok()).await;
-        // Its agent has not read its share again.
+        // The guest agent has not reread its share.
         let access = host.record(id).ok().and_then(|record| read_access(&record.state.join("config")));
         if let Some((agent, access)) = host.agent(id).ok().zip(access)
             && let Err(error) = agent.set_access(&access).await
@@ -118,11 +119,11 @@ async fn listen(host: &Host, wakeups: &mpsc::Sender<Event>, id: InstanceId) {
                 let _ = wakeups.send(Event { id }).await;
             }
         }
-        tokio::time::sleep(RETRY).await;
+        tokio::time::sleep(RETRY_INTERVAL).await;
     }
 }
 
-/// Keeps the agent of a guest that reboots from taking the files of this start for new ones.
+/// Updates the share after a reboot, so that the guest agent does not install this start's templates again.
 async fn update_share(host: &Host, id: InstanceId, agent_began: bool) -> Result<(), BoxError> {
     let record = host.record(id)?;
     let share = record.state.join("config");

@@ -17,10 +17,10 @@ use super::answer::{Reply, Transport, reply};
 use super::zone_set::ZoneSet;
 
 /// Connections at a time: in total, and from one address.
-const CONNECTIONS: usize = 64;
-const PER_ADDRESS: usize = 8;
+const MAX_CONNECTIONS: usize = 64;
+const MAX_CONNECTIONS_PER_ADDRESS: usize = 8;
 /// Requests over one connection.
-const REQUESTS: usize = 128;
+const MAX_REQUESTS_PER_CONNECTION: usize = 128;
 /// Largest request, in bytes. A request is a name and a signature; nothing legitimate is longer.
 const MAX_REQUEST: usize = 4096;
 /// Time limit for receiving a request, and for sending a message.
@@ -29,14 +29,11 @@ const TIMEOUT: Duration = Duration::from_secs(10);
 /// Serves the zones in `zones` until shutdown, then closes all connections.
 ///
 /// Clients that are slow, silent or send too much are disconnected; connections over the limit are closed at once.
-///
-/// # Errors
-/// The address cannot be listened on.
 pub async fn serve(address: SocketAddr, zones: watch::Receiver<Arc<ZoneSet>>, shutdown: Shutdown) -> io::Result<()> {
     let udp = UdpSocket::bind(address).await?;
     let tcp = TcpListener::bind(address).await?;
     tracing::info!(%address, "serving network zones to their peers");
-    let connected: Connected = Arc::default();
+    let connected: ConnectionCounts = Arc::default();
     let mut connections = JoinSet::new();
     let mut datagram = vec![0; MAX_REQUEST + 1];
     loop {
@@ -44,54 +41,54 @@ pub async fn serve(address: SocketAddr, zones: watch::Receiver<Arc<ZoneSet>>, sh
         tokio::select! {
             () = shutdown.cancelled() => return Ok(()),
             Some(_) = connections.join_next() => {}
-            got = udp.recv_from(&mut datagram) => match got {
+            received = udp.recv_from(&mut datagram) => match received {
                 Ok((length, from)) if length <= MAX_REQUEST => {
-                    let now = zones.borrow().clone();
-                    if let Reply::Message(answer) = reply(&now, &datagram[..length], from.ip(), Transport::Udp) {
+                    let current_zones = zones.borrow().clone();
+                    if let Reply::Message(answer) = reply(&current_zones, &datagram[..length], from.ip(), Transport::Udp) {
                         // The client retries if the reply is lost.
                         let _ = udp.try_send_to(&answer, from);
                     }
                 }
                 Ok(_) => {}
-                Err(error) => pause("cannot receive datagrams", &error).await,
+                Err(error) => pause_after_error("cannot receive datagrams", &error).await,
             },
-            got = tcp.accept() => match got {
+            received = tcp.accept() => match received {
                 Ok((stream, from)) => {
                     if let Some(slot) = Slot::take(&connected, from.ip()) {
                         let zones = zones.clone();
                         connections.spawn(async move {
                             let _slot = slot;
-                            connection(stream, from.ip(), &zones).await;
+                            serve_connection(stream, from.ip(), &zones).await;
                         });
                     }
                 }
-                Err(error) => pause("cannot accept connections", &error).await,
+                Err(error) => pause_after_error("cannot accept connections", &error).await,
             },
         }
     }
 }
 
 /// Delays after a socket error, which may persist, for example when no more files can be opened.
-async fn pause(what: &str, error: &io::Error) {
+async fn pause_after_error(what: &str, error: &io::Error) {
     tracing::warn!(%error, "DNS: {what}");
     tokio::time::sleep(Duration::from_millis(100)).await;
 }
 
 /// The number of connections from each address.
-type Connected = Arc<Mutex<BTreeMap<IpAddr, usize>>>;
+type ConnectionCounts = Arc<Mutex<BTreeMap<IpAddr, usize>>>;
 
 /// One of the limited connections; freed on drop.
 struct Slot {
-    connected: Connected,
+    connected: ConnectionCounts,
     from: IpAddr,
 }
 
 impl Slot {
-    fn take(connected: &Connected, from: IpAddr) -> Option<Self> {
+    fn take(connected: &ConnectionCounts, from: IpAddr) -> Option<Self> {
         let mut counts = connected.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
         let all: usize = counts.values().sum();
         let own = counts.get(&from).copied().unwrap_or(0);
-        if all >= CONNECTIONS || own >= PER_ADDRESS {
+        if all >= MAX_CONNECTIONS || own >= MAX_CONNECTIONS_PER_ADDRESS {
             return None;
         }
         counts.insert(from, own + 1);
@@ -112,11 +109,11 @@ impl Drop for Slot {
 }
 
 /// Answers requests one after the other until the client disconnects or reaches the limit.
-async fn connection(mut stream: TcpStream, from: IpAddr, zones: &watch::Receiver<Arc<ZoneSet>>) {
-    for _ in 0..REQUESTS {
-        let Ok(Ok(request)) = timeout(TIMEOUT, request(&mut stream)).await else { return };
-        let now = zones.borrow().clone();
-        let outcome = match reply(&now, &request, from, Transport::Tcp) {
+async fn serve_connection(mut stream: TcpStream, from: IpAddr, zones: &watch::Receiver<Arc<ZoneSet>>) {
+    for _ in 0..MAX_REQUESTS_PER_CONNECTION {
+        let Ok(Ok(request)) = timeout(TIMEOUT, read_request(&mut stream)).await else { return };
+        let current_zones = zones.borrow().clone();
+        let outcome = match reply(&current_zones, &request, from, Transport::Tcp) {
             Reply::Drop => return,
             Reply::Message(message) => send(&mut stream, &message).await,
             Reply::Transfer(mut transfer) => {
@@ -140,7 +137,7 @@ async fn connection(mut stream: TcpStream, from: IpAddr, zones: &watch::Receiver
     }
 }
 
-async fn request(stream: &mut TcpStream) -> io::Result<Vec<u8>> {
+async fn read_request(stream: &mut TcpStream) -> io::Result<Vec<u8>> {
     let length = usize::from(stream.read_u16().await?);
     if length > MAX_REQUEST {
         return Err(io::ErrorKind::InvalidData.into());

@@ -60,7 +60,7 @@ impl ZoneSet {
         Self::at(view, seen, serials, now.as_secs())
     }
 
-    /// The same at a time in seconds since 1970.
+    /// Like [`ZoneSet::of`], with the current time given in seconds since 1970.
     pub(super) fn at(view: &StateView, seen: &Seen, serials: &mut Serials, now: u64) -> Self {
         serials.0.retain(|name, _| view.zones.contains_key(name));
         let mut set = ZoneSet::default();
@@ -112,7 +112,7 @@ impl Serials {
         let servers = zone.nameservers();
         let serial = match self.0.get(&zone.name) {
             Some((serial, first, held)) if (first, held) == (&servers, &records) => return *serial,
-            Some((serial, ..)) if !later(now, *serial) => serial.wrapping_add(1),
+            Some((serial, ..)) if !is_later_serial(now, *serial) => serial.wrapping_add(1),
             Some(_) | None => now,
         };
         self.0.insert(zone.name.clone(), (serial, servers, records));
@@ -121,6 +121,6 @@ impl Serials {
 }
 
 /// Whether one serial comes after another (RFC 1982, 3.2).
-fn later(one: u32, other: u32) -> bool {
+fn is_later_serial(one: u32, other: u32) -> bool {
     one != other && one.wrapping_sub(other) < 1 << 31
 }

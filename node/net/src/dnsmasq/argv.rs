@@ -21,7 +21,7 @@ pub(super) struct Files {
     pub(super) all_names: PathBuf,
     pub(super) options: PathBuf,
     pub(super) tags: PathBuf,
-    /// Lines of the user.
+    /// The file with the user's `raw.dnsmasq` lines.
     pub(super) lines: Option<PathBuf>,
 }
 
@@ -30,7 +30,8 @@ pub(super) fn pid_file(path: &std::path::Path) -> String {
     format!("--pid-file={}", path.display())
 }
 
-/// dnsmasq is bound to this very interface and to these addresses, and reads the user's `lines` only when it starts.
+/// Returns the value of [`TAG`]. It covers what dnsmasq reads only at startup: the interface index, the addresses and
+/// the user's `lines`.
 pub(super) fn tag(spec: &BridgeSpec, index: u32, lines: Option<&str>) -> String {
     let mut tag = format!("{} {index}", spec.name);
     // Writing to a string cannot fail.
@@ -52,7 +53,7 @@ pub(super) fn args(spec: &BridgeSpec, files: &Files, user: &str) -> Vec<String> 
     let bridge = &spec.name;
     let lines = files.lines.as_deref().map(|path| path.display().to_string()).unwrap_or_default();
     let mut args = vec![
-        // Without a name, it ignores the host's own configuration.
+        // With an empty file name, dnsmasq still ignores the host's own configuration file.
         format!("--conf-file={lines}"),
         pid_file(&files.pid),
         format!("--user={user}"),
@@ -93,7 +94,7 @@ pub(super) fn args(spec: &BridgeSpec, files: &Files, user: &str) -> Vec<String> 
             args.push(format!("--conf-file={}", files.tags.display()));
         }
         if !spec.dns_client_names {
-            // Only we name clients: otherwise one could take over the name of another.
+            // Ignore the names that clients send: otherwise one could take over the name of another.
             args.push("--dhcp-ignore-names".to_owned());
         }
     }
@@ -101,7 +102,10 @@ pub(super) fn args(spec: &BridgeSpec, files: &Files, user: &str) -> Vec<String> 
 }
 
 fn dhcp4(spec: &BridgeSpec) -> Vec<String> {
-    let Some(net) = spec.ipv4.filter(|_| spec.ipv4_dhcp) else { return Vec::new() };
+    if !spec.ipv4_dhcp {
+        return Vec::new();
+    }
+    let Some(net) = spec.ipv4 else { return Vec::new() };
     let mask = net.netmask();
     let expiry = spec.ipv4_dhcp_expiry.as_secs();
     let range = |(first, last): (Ipv4Addr, Ipv4Addr)| format!("--dhcp-range={first},{last},{mask},{expiry}");
@@ -125,7 +129,7 @@ fn dhcp4(spec: &BridgeSpec) -> Vec<String> {
 }
 
 fn ranges(spec: &BridgeSpec, net: Ipv4Net) -> Vec<(Ipv4Addr, Ipv4Addr)> {
-    if spec.ipv4_dhcp_ranges.is_empty() { vec![everyone(net)] } else { spec.ipv4_dhcp_ranges.clone() }
+    if spec.ipv4_dhcp_ranges.is_empty() { vec![host_range(net)] } else { spec.ipv4_dhcp_ranges.clone() }
 }
 
 /// Enough leases for all addresses, of both families, and at least dnsmasq's default.
@@ -148,19 +152,23 @@ fn routes(spec: &BridgeSpec, net: Ipv4Net) -> Vec<String> {
     let own = spec.ipv4_dhcp_gateway.or_else(|| spec.ipv4_routing.then(|| net.addr()));
     let default = own.map(|gateway| (Ipv4Net::default(), gateway));
     let given = &spec.ipv4_dhcp_routes;
-    let missing = default.filter(|_| !given.is_empty() && given.iter().all(|(net, _)| net.prefix_len() > 0));
+    let lacks_default = !given.is_empty() && given.iter().all(|(net, _)| net.prefix_len() > 0);
+    let missing = if lacks_default { default } else { None };
     given.iter().copied().chain(missing).flat_map(|(net, gateway)| [net.to_string(), gateway.to_string()]).collect()
 }
 
 /// The host addresses of the subnet; dnsmasq itself leaves out its own address.
-fn everyone(net: Ipv4Net) -> (Ipv4Addr, Ipv4Addr) {
+fn host_range(net: Ipv4Net) -> (Ipv4Addr, Ipv4Addr) {
     let network = u32::from(net.network());
     let broadcast = u32::from(net.broadcast());
     (Ipv4Addr::from(network + 1), Ipv4Addr::from(broadcast - 1))
 }
 
 fn dhcp6(spec: &BridgeSpec) -> Vec<String> {
-    let Some(net) = spec.ipv6.filter(|_| spec.ipv6_dhcp) else { return Vec::new() };
+    if !spec.ipv6_dhcp {
+        return Vec::new();
+    }
+    let Some(net) = spec.ipv6 else { return Vec::new() };
     let ranges = if spec.ipv6_dhcp_stateful && spec.span.is_some() {
         let prefix = net.prefix_len();
         let expiry = spec.ipv6_dhcp_expiry.as_secs();

@@ -6,7 +6,7 @@ use std::net::IpAddr;
 use super::{lease::Lease, search};
 use crate::{BridgeSpec, DnsName, HwAddr, StaticLease};
 
-/// Content of the files with clients.
+/// The contents of the files that describe the DHCP clients.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Hosts {
     /// For `--dhcp-hostsfile`: one line per static lease, in a stable order.
@@ -18,8 +18,8 @@ pub(super) struct Hosts {
 }
 
 impl Hosts {
-    /// `held` are the current leases. Fixed addresses that the subnet does not have are left out, and those that an
-    /// earlier line has: their clients get other addresses.
+    /// `held` are the current leases. A fixed address is left out if it is outside the subnet or an earlier line has
+    /// it; its client gets a dynamic address.
     pub(super) fn new(spec: &BridgeSpec, held: &[Lease]) -> Self {
         let mut all: Vec<&StaticLease> = spec.static_leases.iter().filter(|lease| lease.mac.is_unicast()).collect();
         all.sort();
@@ -33,8 +33,8 @@ impl Hosts {
             let ipv4 = lease.ipv4.map(IpAddr::V4).filter(|ip| assign(*ip));
             let ipv6 = lease.ipv6.map(IpAddr::V6).filter(|ip| assign(*ip));
             let short = lease.hostname.as_ref().filter(|name| !name.as_str().contains('.') && !is_option(name));
-            // dnsmasq ignores a line with an address of one family only when it serves the other, so that one gets its
-            // own. The last line that fits counts.
+            // dnsmasq ignores a line with only an IPv4 address when it serves IPv6, and vice versa. So add a line
+            // without addresses for the other family. The last matching line wins.
             if spec.ipv4.is_some() && spec.ipv6.is_some() && ipv4.is_some() != ipv6.is_some() {
                 leases += &line(lease.mac, [None, None], short);
             }
@@ -52,13 +52,13 @@ impl Hosts {
         format!("{}{}{}", self.leases, self.names, self.options)
     }
 
-    /// The hardware addresses that dnsmasq knew from an earlier `text`, and that are gone since.
-    pub(super) fn gone(&self, before: &str) -> BTreeSet<HwAddr> {
+    /// Returns the hardware addresses that are in `before`, an earlier [`Hosts::text`], and have been removed since.
+    pub(super) fn removed_clients(&self, before: &str) -> BTreeSet<HwAddr> {
         &macs(before.lines()) - &macs(self.leases.lines())
     }
 
-    /// Whether a client that is still here had a name in an earlier `text`, and has none now.
-    pub(super) fn takes_names(&self, before: &str) -> bool {
+    /// Whether a remaining client had a name in `before`, an earlier [`Hosts::text`], and has none now.
+    pub(super) fn removes_names(&self, before: &str) -> bool {
         let named = |text: &str| macs(text.lines().filter(|line| given_name(line).is_some()));
         !(&named(before) - &named(&self.leases)).is_disjoint(&macs(self.leases.lines()))
     }
@@ -190,10 +190,10 @@ mod tests {
         let before = named(Some("web"));
         let now = named(None);
         assert_eq!((before.given_names(), now.given_names()), (BTreeSet::from(["db", "web"]), BTreeSet::new()));
-        assert!(now.takes_names(&before.text()));
-        assert!(!before.takes_names(&now.text()));
+        assert!(now.removes_names(&before.text()));
+        assert!(!before.removes_names(&now.text()));
         for later in [named(Some("www")), Hosts::new(&spec(Vec::new()), &[])] {
-            assert!(!later.takes_names(&before.text()), "{later:?}");
+            assert!(!later.removes_names(&before.text()), "{later:?}");
         }
     }
 
@@ -202,7 +202,7 @@ mod tests {
         let before =
             Hosts::new(&spec(vec![lease(1, Some("10.1.2.9"), None, Some("a.b")), lease(2, None, None, None)]), &[]);
         let now = Hosts::new(&spec(vec![lease(2, None, None, Some("x"))]), &[]);
-        assert_eq!(now.gone(&before.text()), BTreeSet::from([HwAddr([0, 0x16, 0x3e, 0, 0, 1])]));
-        assert_eq!(now.gone(&now.text()), BTreeSet::new());
+        assert_eq!(now.removed_clients(&before.text()), BTreeSet::from([HwAddr([0, 0x16, 0x3e, 0, 0, 1])]));
+        assert_eq!(now.removed_clients(&now.text()), BTreeSet::new());
     }
 }

@@ -16,7 +16,6 @@ use crate::HwAddr;
 /// An address assigned by DHCP.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Lease {
-    /// The address.
     pub address: IpAddr,
     /// The client's hardware address; `None` for IPv6 leases, which do not have it.
     pub mac: Option<HwAddr>,
@@ -27,13 +26,13 @@ pub struct Lease {
 }
 
 pub(crate) fn parse(text: &str) -> Vec<Lease> {
-    text.lines().filter_map(line).collect()
+    text.lines().filter_map(parse_line).collect()
 }
 
 /// Returns the file without the leases of these clients. IPv6 clients are recognised if their DUID ends in the hardware
 /// address (RFC 8415, sections 11.2 and 11.4).
 pub(super) fn without(text: &str, gone: &BTreeSet<HwAddr>) -> String {
-    let goes = |line: &&str| {
+    let is_removed = |line: &&str| {
         let words: Vec<&str> = line.split(' ').collect();
         match words[..] {
             [_, client, address, _, id] => gone.iter().any(|mac| {
@@ -43,10 +42,10 @@ pub(super) fn without(text: &str, gone: &BTreeSet<HwAddr>) -> String {
             _ => false,
         }
     };
-    text.split_inclusive('\n').filter(|line| !goes(&line.trim_end())).collect()
+    text.split_inclusive('\n').filter(|line| !is_removed(&line.trim_end())).collect()
 }
 
-/// Returns the file without all names that are not in `given`.
+/// Returns the lease file with every host name that is not in `given` removed.
 pub(super) fn without_names(text: &str, given: &BTreeSet<&str>) -> String {
     let changed = |line: &str| {
         let words: Vec<&str> = line.split(' ').collect();
@@ -60,7 +59,7 @@ pub(super) fn without_names(text: &str, given: &BTreeSet<&str>) -> String {
     text.split_inclusive('\n').map(changed).collect()
 }
 
-fn line(line: &str) -> Option<Lease> {
+fn parse_line(line: &str) -> Option<Lease> {
     let mut words = line.split(' ');
     let expires: u64 = words.next()?.parse().ok()?;
     let client = words.next()?;

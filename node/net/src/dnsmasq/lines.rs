@@ -14,33 +14,37 @@ use basalt_runtime::{CommandRunner, Invocation};
 use super::{argv, files, write_tags};
 use crate::{BridgeSpec, Error, state::State};
 
-const GIVEN: &str = "lines.given";
-pub(super) const TAKEN: &str = "lines.taken";
-/// Lines that pass the check, but keep dnsmasq from starting.
-const BLAMED: &str = "lines.blamed";
+const CANDIDATE_LINES: &str = "lines.given";
+pub(super) const ACCEPTED_LINES: &str = "lines.taken";
+/// The file with lines that pass `dnsmasq --test`, but keep dnsmasq from starting.
+const FAILING_LINES: &str = "lines.blamed";
 /// Time after which blamed lines are tried again: an address of the host may only have been missing at its boot.
-const AGAIN: Duration = Duration::from_secs(600);
+const RETRY_INTERVAL: Duration = Duration::from_secs(600);
 
-/// Takes the lines in the specification, if dnsmasq accepts them.
-pub(crate) async fn take_lines(runner: &dyn CommandRunner, state: &State, spec: &BridgeSpec) -> Result<(), Error> {
+/// Stores the `raw.dnsmasq` lines of the specification for the next start, if `dnsmasq --test` accepts them.
+pub(crate) async fn store_user_lines(
+    runner: &dyn CommandRunner,
+    state: &State,
+    spec: &BridgeSpec,
+) -> Result<(), Error> {
     let given = given_lines(spec);
     if given.is_empty() {
-        state.forget(BLAMED)?;
-        return state.forget(TAKEN);
+        state.forget(FAILING_LINES)?;
+        return state.forget(ACCEPTED_LINES);
     }
-    if state.read(TAKEN)?.as_deref() == Some(given) {
+    if state.read(ACCEPTED_LINES)?.as_deref() == Some(given) {
         return Ok(());
     }
-    if state.read(BLAMED)?.as_deref() == Some(given) {
-        if state.age(BLAMED).is_some_and(|age| age < AGAIN) {
+    if state.read(FAILING_LINES)?.as_deref() == Some(given) {
+        if state.age(FAILING_LINES).is_some_and(|age| age < RETRY_INTERVAL) {
             return Err(not_applied(spec, "dnsmasq does not start with it"));
         }
-        state.forget(BLAMED)?;
+        state.forget(FAILING_LINES)?;
     }
     if let Some(why) = rejection(runner, state, spec).await? {
         return Err(not_applied(spec, &why));
     }
-    state.write(TAKEN, given)
+    state.write(ACCEPTED_LINES, given)
 }
 
 fn given_lines(spec: &BridgeSpec) -> &str {
@@ -56,20 +60,20 @@ pub(crate) async fn rejection(
     let candidate = spec.clone();
     let write_files = move |state: &State| {
         state.create()?;
-        state.write(GIVEN, given_lines(&candidate))?;
+        state.write(CANDIDATE_LINES, given_lines(&candidate))?;
         write_tags(state, &candidate)
     };
     state.in_background(write_files).await?;
-    let args = argv::args(spec, &files(state, Some(GIVEN)), "root");
+    let args = argv::args(spec, &files(state, Some(CANDIDATE_LINES)), "root");
     let Err(error) = runner.run(Invocation::new(argv::PROGRAM).args(args).arg("--test")).await else { return Ok(None) };
-    // dnsmasq names the line, and then our file.
+    // The message of dnsmasq ends with the path of our file, which means nothing to the user.
     let why = error.stderr().trim().split(" of /").next().filter(|why| !why.is_empty()).map(str::to_owned);
     Ok(Some(why.unwrap_or_else(|| error.to_string())))
 }
 
 /// Records that dnsmasq started only without these lines.
-pub(super) fn blame(state: &State, spec: &BridgeSpec, lines: &str) -> Error {
-    match state.write(BLAMED, lines) {
+pub(super) fn record_failing_lines(state: &State, spec: &BridgeSpec, lines: &str) -> Error {
+    match state.write(FAILING_LINES, lines) {
         Ok(()) => not_applied(spec, "dnsmasq does not start with it"),
         Err(error) => error,
     }
@@ -95,16 +99,16 @@ mod tests {
         let bad = Answer::fail(1, "\ndnsmasq: bad option at line 1 of /var/lib/x/lines.given\n");
         let runner = ScriptedRunner::new();
         runner.on_prefix(&["dnsmasq"], Answer::ok("")).on_prefix(&["dnsmasq"], bad);
-        take_lines(&runner, &state, &spec("\u{feff}no-resolv")).await.unwrap();
-        let why = take_lines(&runner, &state, &spec("nonsense")).await.unwrap_err().to_string();
+        store_user_lines(&runner, &state, &spec("\u{feff}no-resolv")).await.unwrap();
+        let why = store_user_lines(&runner, &state, &spec("nonsense")).await.unwrap_err().to_string();
         assert_eq!(why, "bridge br0: raw.dnsmasq is not applied: dnsmasq: bad option at line 1");
-        assert_eq!(state.read(TAKEN).unwrap().as_deref(), Some("no-resolv"));
+        assert_eq!(state.read(ACCEPTED_LINES).unwrap().as_deref(), Some("no-resolv"));
         // Lines that dnsmasq did not start with are not tried again at once, unless they are set again.
-        blame(&state, &spec("port=1"), "port=1");
-        assert!(take_lines(&runner, &state, &spec("port=1")).await.is_err());
-        take_lines(&runner, &state, &spec("")).await.unwrap();
-        assert_eq!((state.read(TAKEN).unwrap(), runner.calls().len()), (None, 2));
-        assert!(take_lines(&runner, &state, &spec("port=1")).await.is_err());
+        record_failing_lines(&state, &spec("port=1"), "port=1");
+        assert!(store_user_lines(&runner, &state, &spec("port=1")).await.is_err());
+        store_user_lines(&runner, &state, &spec("")).await.unwrap();
+        assert_eq!((state.read(ACCEPTED_LINES).unwrap(), runner.calls().len()), (None, 2));
+        assert!(store_user_lines(&runner, &state, &spec("port=1")).await.is_err());
         assert_eq!(runner.calls().len(), 3);
     }
 }

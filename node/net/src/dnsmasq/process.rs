@@ -17,20 +17,20 @@ pub(super) struct Daemon {
     args: Vec<String>,
     tag: Option<String>,
     /// Whether it is in our own network namespace.
-    here: bool,
+    in_our_namespace: bool,
 }
 
 impl Daemon {
     /// Whether it runs in our network namespace with exactly these arguments and this tag.
-    pub(super) fn is(&self, args: &[String], tag: &str) -> bool {
-        self.here && self.args == args && self.tag.as_deref() == Some(tag)
+    pub(super) fn matches_invocation(&self, args: &[String], tag: &str) -> bool {
+        self.in_our_namespace && self.args == args && self.tag.as_deref() == Some(tag)
     }
 }
 
 /// The process that the pid file names, if it is one of ours. Avoids reading all of /proc.
-pub(super) fn named(pid_file: &Path) -> Option<Daemon> {
+pub(super) fn from_pid_file(pid_file: &Path) -> Option<Daemon> {
     let pid = fs::read_to_string(pid_file).ok()?.trim().parse().ok()?;
-    look(pid).filter(|daemon| daemon.args.contains(&argv::pid_file(pid_file)))
+    inspect(pid).filter(|daemon| daemon.args.contains(&argv::pid_file(pid_file)))
 }
 
 /// Every dnsmasq with this pid file, in any network namespace; and those that we started for this bridge while the state
@@ -39,18 +39,18 @@ pub(super) fn find(pid_file: &Path, bridge: &IfName) -> io::Result<Vec<Daemon>> 
     let mark = argv::pid_file(pid_file);
     let is_ours = |daemon: &Daemon| {
         let served = daemon.tag.as_deref().and_then(|tag| tag.split(' ').next());
-        daemon.args.contains(&mark) || (daemon.here && served == Some(bridge.as_str()))
+        daemon.args.contains(&mark) || (daemon.in_our_namespace && served == Some(bridge.as_str()))
     };
     let mut found = Vec::new();
     for entry in fs::read_dir("/proc")? {
         let pid = entry?.file_name().to_str().and_then(|name| name.parse().ok());
         // A process that exits meanwhile is skipped.
-        found.extend(pid.and_then(look).filter(is_ours));
+        found.extend(pid.and_then(inspect).filter(is_ours));
     }
     Ok(found)
 }
 
-fn look(pid: i32) -> Option<Daemon> {
+fn inspect(pid: i32) -> Option<Daemon> {
     let command = words(&fs::read(format!("/proc/{pid}/cmdline")).ok()?);
     let (program, args) = command.split_first()?;
     let name = Path::new(program).file_name()?.to_str()?;
@@ -65,7 +65,7 @@ fn look(pid: i32) -> Option<Daemon> {
         let value = pair.strip_prefix(argv::TAG)?.strip_prefix('=')?;
         Some(value.to_owned())
     });
-    Some(Daemon { pid, args: args.to_vec(), tag, here: same_namespace(pid, "net") })
+    Some(Daemon { pid, args: args.to_vec(), tag, in_our_namespace: same_namespace(pid, "net") })
 }
 
 /// Whether a process still runs. An exiting process has an empty argument list, but its sockets are still open; a

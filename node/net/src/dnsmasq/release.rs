@@ -24,11 +24,15 @@ pub(super) async fn release(state: &State, server: Option<Ipv4Addr>, gone: &BTre
     let mut sent = false;
     loop {
         let text = state.read(super::LEASES)?.unwrap_or_default();
-        let held: Vec<(HwAddr, Ipv4Addr)> = lease::parse(&text).iter().filter_map(|lease| of(lease, gone)).collect();
+        let held: Vec<(HwAddr, Ipv4Addr)> =
+            lease::parse(&text).iter().filter_map(|lease| releasable_lease(lease, gone)).collect();
         if held.is_empty() {
             return Ok(lease::without(&text, gone) == text);
         }
-        let Some(server) = server.filter(|_| Instant::now() < deadline) else { return Ok(false) };
+        let Some(server) = server else { return Ok(false) };
+        if Instant::now() >= deadline {
+            return Ok(false);
+        }
         if !sent {
             if let Err(error) = send(server, &held).await {
                 tracing::warn!(%server, %error, "cannot release the leases of deleted interfaces");
@@ -40,7 +44,7 @@ pub(super) async fn release(state: &State, server: Option<Ipv4Addr>, gone: &BTre
     }
 }
 
-fn of(lease: &Lease, gone: &BTreeSet<HwAddr>) -> Option<(HwAddr, Ipv4Addr)> {
+fn releasable_lease(lease: &Lease, gone: &BTreeSet<HwAddr>) -> Option<(HwAddr, Ipv4Addr)> {
     match (lease.mac?, lease.address) {
         (mac, IpAddr::V4(address)) if gone.contains(&mac) => Some((mac, address)),
         (_, IpAddr::V4(_) | IpAddr::V6(_)) => None,

@@ -28,7 +28,7 @@ pub struct Reservations {
     pub have_changed: bool,
 }
 
-/// Reserves addresses for exactly these clients. A bridge that has not been made yet has none.
+/// Reserves addresses for exactly these clients. A bridge that has not been created yet has no reservations.
 pub(crate) fn update(
     state: &State,
     pool: &AddressPool,
@@ -52,7 +52,7 @@ pub(crate) fn update(
     Ok(Reservations { have_changed: addresses != before, addresses })
 }
 
-/// `holders` are the clients of the present leases.
+/// Chooses an address for each client. `holders` maps the currently leased addresses to their clients.
 fn choose(
     pool: &AddressPool,
     clients: &BTreeMap<HwAddr, Option<Ipv4Addr>>,
@@ -60,7 +60,7 @@ fn choose(
     mut holders: BTreeMap<Ipv4Addr, HwAddr>,
 ) -> BTreeMap<HwAddr, Ipv4Addr> {
     let leased: BTreeMap<HwAddr, Ipv4Addr> = holders.iter().map(|(address, mac)| (*mac, *address)).collect();
-    // Before any request is granted: a tenant must not take an address from another by asking for it.
+    // Existing reservations come first: a tenant must not take an address from another by requesting it.
     for (mac, address) in before.iter().filter(|(mac, _)| clients.contains_key(*mac)) {
         holders.entry(*address).or_insert(*mac);
     }
@@ -121,7 +121,7 @@ pub(super) async fn apply(state: &State, spec: &BridgeSpec) -> Result<BridgeSpec
         let fixed = lease.ipv4.filter(|address| !addresses.contains(address));
         lease.ipv4 = reserved.remove(&lease.mac).or(fixed);
     }
-    // The guests that are moving here.
+    // The remaining reservations belong to guests that are migrating to this host.
     for (mac, address) in reserved {
         spec.static_leases.push(StaticLease { mac, ipv4: Some(address), ipv6: None, hostname: None, subdomain: None });
     }

@@ -27,14 +27,14 @@ const PORTS: RangeInclusive<u16> = 61_000..=65_535;
 const ATTEMPTS: usize = 3;
 /// The file with the bridge and the project of a process.
 const OWNER: &str = "owner";
-/// Most processes for groups without running guests. Each takes about 0.5 MB and a port.
-const MAX_SPARES: usize = 1000;
-/// Most of those that one call starts: running guests must not wait for hundreds after a boot.
-const MAX_NEW_SPARES: usize = 4;
+/// Maximum number of processes for groups without running guests. Each takes about 0.5 MB and a port.
+const MAX_IDLE_RESOLVERS: usize = 1000;
+/// Maximum number of such processes that one call starts: running guests must not wait for hundreds after a boot.
+const MAX_NEW_IDLE_RESOLVERS: usize = 4;
 
 /// What the processes on one bridge have in common.
 #[derive(Debug, Clone, PartialEq, Eq)]
-struct Site {
+struct BridgeSettings {
     /// The interface index of the bridge.
     index: u32,
     /// The addresses of the bridge.
@@ -45,7 +45,7 @@ struct Site {
 /// What one process serves.
 #[derive(Debug, Clone)]
 struct Resolver {
-    site: Site,
+    settings: BridgeSettings,
     names: Vec<(DnsName, IpAddr)>,
 }
 
@@ -77,23 +77,20 @@ impl Resolvers {
 
     /// Starts, updates and stops processes, and returns their ports. A group without a process resolves nothing, which is
     /// safe, so failures of a process are only logged.
-    ///
-    /// # Errors
-    /// A bridge cannot be looked up.
     pub async fn ensure(&mut self, policy: &Policy, check: Check) -> Result<ResolverPorts, Error> {
         if !self.is_adopted {
             self.ports = recorded_ports(&self.state).await;
             self.is_adopted = true;
         }
         self.has_deferred_work = false;
-        let sites = sites(policy).await?;
+        let bridge_settings = bridge_settings(policy).await?;
         let mut wanted = BTreeMap::new();
-        let mut spares = 0;
+        let mut idle_count = 0;
         for (id, group) in &policy.groups {
-            let Some(site) = sites.get(&id.bridge) else { continue };
-            spares += usize::from(!group.is_active);
-            if group.is_active || spares <= MAX_SPARES {
-                wanted.insert(id, (site, group));
+            let Some(settings) = bridge_settings.get(&id.bridge) else { continue };
+            idle_count += usize::from(!group.is_active);
+            if group.is_active || idle_count <= MAX_IDLE_RESOLVERS {
+                wanted.insert(id, (settings, group));
             }
         }
         let unwanted: Vec<GroupId> = self.ports.keys().filter(|id| !wanted.contains_key(*id)).cloned().collect();
@@ -101,23 +98,23 @@ impl Resolvers {
             self.remove(&id).await;
         }
         let count_before = self.ports.len();
-        let mut new_spares = 0;
-        for (id, (site, group)) in wanted {
+        let mut new_idle_count = 0;
+        for (id, (settings, group)) in wanted {
             let is_current =
-                self.serving.get(id).is_some_and(|known| known.site == *site && known.names == group.names);
+                self.serving.get(id).is_some_and(|known| known.settings == *settings && known.names == group.names);
             if is_current && check == Check::Changes {
                 continue;
             }
             if !group.is_active && !self.ports.contains_key(id) {
-                new_spares += 1;
-                if new_spares > MAX_NEW_SPARES {
+                new_idle_count += 1;
+                if new_idle_count > MAX_NEW_IDLE_RESOLVERS {
                     continue;
                 }
             }
-            self.serve(id, Resolver { site: site.clone(), names: group.names.clone() }, !is_current).await;
+            self.serve(id, Resolver { settings: settings.clone(), names: group.names.clone() }, !is_current).await;
         }
         // If none could be started, another call would fail too.
-        self.has_deferred_work = new_spares > MAX_NEW_SPARES && self.ports.len() > count_before;
+        self.has_deferred_work = new_idle_count > MAX_NEW_IDLE_RESOLVERS && self.ports.len() > count_before;
         Ok(self.ports.clone())
     }
 
@@ -192,9 +189,9 @@ fn owners(state: &State) -> Result<ResolverPorts, Error> {
     Ok(ports)
 }
 
-/// Returns the bridges that have groups. One without addresses has no name server.
-async fn sites(policy: &Policy) -> Result<BTreeMap<IfName, Site>, Error> {
-    let mut sites = BTreeMap::new();
+/// Returns the settings of each bridge that has groups. A bridge without addresses has no name server, and is left out.
+async fn bridge_settings(policy: &Policy) -> Result<BTreeMap<IfName, BridgeSettings>, Error> {
+    let mut bridge_settings = BTreeMap::new();
     for (name, bridge) in &policy.bridges {
         if !policy.groups.keys().any(|id| id.bridge == *name) {
             continue;
@@ -203,10 +200,11 @@ async fn sites(policy: &Policy) -> Result<BTreeMap<IfName, Site>, Error> {
         let Some(link) = netlink::link(name).await.map_err(failed)? else { continue };
         let gateways = gateways(&link);
         if !gateways.is_empty() {
-            sites.insert(name.clone(), Site { index: link.index, gateways, domain: bridge.domain.clone() });
+            bridge_settings
+                .insert(name.clone(), BridgeSettings { index: link.index, gateways, domain: bridge.domain.clone() });
         }
     }
-    Ok(sites)
+    Ok(bridge_settings)
 }
 
 fn gateways(link: &Link) -> Vec<IpNet> {
@@ -218,18 +216,18 @@ fn gateways(link: &Link) -> Vec<IpNet> {
 
 /// Returns the names in the format of `/etc/hosts`.
 fn hosts_file(project: &str, resolver: &Resolver) -> String {
-    let Some(domain) = &resolver.site.domain else { return String::new() };
+    let Some(domain) = &resolver.settings.domain else { return String::new() };
     let own_suffix = format!(".{}", project.to_lowercase());
     let mut text = String::new();
     for (name, address) in &resolver.names {
         let short = name.as_str().strip_suffix(own_suffix.as_str()).unwrap_or_default();
         text += &format!("{address} {name}.{domain} {short}\n");
     }
-    text.extend(resolver.site.gateways.iter().map(|gateway| format!("{} _gateway.{domain}\n", gateway.addr())));
+    text.extend(resolver.settings.gateways.iter().map(|gateway| format!("{} _gateway.{domain}\n", gateway.addr())));
     text
 }
 
-fn arguments(state: &State, bridge: &IfName, site: &Site, port: u16) -> Vec<String> {
+fn arguments(state: &State, bridge: &IfName, settings: &BridgeSettings, port: u16) -> Vec<String> {
     let names = state.path(NAMES);
     let mut arguments = vec![
         "--conf-file=".to_owned(),
@@ -246,13 +244,13 @@ fn arguments(state: &State, bridge: &IfName, site: &Site, port: u16) -> Vec<Stri
         // Names without a dot are those of the default project.
         "--local=//".to_owned(),
     ];
-    arguments.extend(site.domain.iter().map(|domain| format!("--local=/{domain}/")));
-    arguments.extend(site.gateways.iter().map(|gateway| format!("--rev-server={}", gateway.trunc())));
-    arguments.extend(site.gateways.first().map(|gateway| format!("--server={}", gateway.addr())));
+    arguments.extend(settings.domain.iter().map(|domain| format!("--local=/{domain}/")));
+    arguments.extend(settings.gateways.iter().map(|gateway| format!("--rev-server={}", gateway.trunc())));
+    arguments.extend(settings.gateways.first().map(|gateway| format!("--server={}", gateway.addr())));
     arguments
 }
 
-/// Makes one process serve these names.
+/// Starts the resolver of one group, or adopts the running process and makes it reload changed names.
 async fn run(
     runner: &dyn CommandRunner,
     state: &State,
@@ -262,20 +260,20 @@ async fn run(
     has_changed: bool,
 ) -> Result<(), Error> {
     let owner = format!("{} {}", id.bridge, id.project);
-    // It must not begin with the name of the bridge, by which the bridge's own dnsmasq is recognised.
-    let tag = format!(".resolver {} {:?}", resolver.site.index, resolver.site.gateways);
+    // The tag must not begin with the name of the bridge, which identifies the bridge's own dnsmasq.
+    let tag = format!(".resolver {} {:?}", resolver.settings.index, resolver.settings.gateways);
     let bridge = id.bridge.clone();
-    let site = resolver.site.clone();
+    let settings = resolver.settings.clone();
     let names = hosts_file(&id.project, resolver);
     let prepare = move |state: &State| {
         state.create()?;
         state.write(OWNER, &owner)?;
         state.write(NAMES, &names)?;
-        Ok((arguments(state, &bridge, &site, port), process::named(&state.path(PID))))
+        Ok((arguments(state, &bridge, &settings, port), process::from_pid_file(&state.path(PID))))
     };
     let (arguments, running) = state.in_background(prepare).await?;
     match running {
-        Some(daemon) if daemon.is(&arguments, &tag) => {
+        Some(daemon) if daemon.matches_invocation(&arguments, &tag) => {
             if has_changed {
                 signal(&id.bridge, daemon.pid, Signal::SIGHUP, "reload dnsmasq")?;
             }
@@ -287,7 +285,7 @@ async fn run(
     let dnsmasq = Invocation::new(argv::PROGRAM).args(arguments).env(argv::TAG, tag);
     runner.run(dnsmasq).await.map_err(|source| command(&id.bridge, "start dnsmasq", source))?;
     let unsubscribe = |state: &State| {
-        if let Some(daemon) = process::named(&state.path(PID))
+        if let Some(daemon) = process::from_pid_file(&state.path(PID))
             && let Err(error) = subscriptions::cancel(daemon.pid)
         {
             tracing::debug!(%error, "a name server is still woken by changes of routes");
@@ -299,7 +297,9 @@ async fn run(
 
 /// Ends a process, and waits until its sockets are closed. It has nothing to save.
 async fn stop(state: &State, bridge: &IfName) -> Result<(), Error> {
-    let Some(daemon) = state.in_background(|state| Ok(process::named(&state.path(PID)))).await? else { return Ok(()) };
+    let Some(daemon) = state.in_background(|state| Ok(process::from_pid_file(&state.path(PID)))).await? else {
+        return Ok(());
+    };
     let pid = daemon.pid;
     signal(bridge, pid, Signal::SIGKILL, "stop dnsmasq")?;
     let deadline = Instant::now() + STOP_TIMEOUT;

@@ -1,5 +1,5 @@
-//! Search domains of single clients: `web.blue` searches `blue` before the bridge's domain. Otherwise `db` would mean an
-//! instance of another project to it.
+//! Per-client search domains: `web.blue` searches `blue` before the bridge's domain. Otherwise it would resolve `db` to
+//! an instance of another project.
 //!
 //! dnsmasq selects DHCP options by tags. The hosts file must not set any: dnsmasq 2.90 crashes on SIGHUP after it has served
 //! such a client. Other tags change only with a restart, which interrupts DNS. So a constant file gives each client one tag
@@ -27,8 +27,10 @@ pub(super) fn tags() -> String {
 
 /// Returns the content for `--dhcp-optsfile`, in a stable order.
 pub(super) fn options(spec: &BridgeSpec) -> String {
-    let domain = spec.dns_domain.as_ref().filter(|_| spec.span.is_some() && spec.dns_search.is_empty());
-    let Some(domain) = domain else { return String::new() };
+    if spec.span.is_none() || !spec.dns_search.is_empty() {
+        return String::new();
+    }
+    let Some(domain) = &spec.dns_domain else { return String::new() };
     let lines = |lease: &StaticLease| {
         let own = lease.subdomain.as_ref()?;
         let tags = lease.mac.0.into_iter().enumerate().map(|(index, byte)| format!("tag:{}", tag(index, byte)));

@@ -1,6 +1,8 @@
+//! Cancels the netlink subscriptions of a dnsmasq process.
+//!
 //! dnsmasq subscribes to all changes of addresses and routes, even if it serves only DNS on fixed addresses, and has no
-//! option against that. The interface of each starting guest causes such changes, which would wake the name servers of all
-//! projects.
+//! option to disable this. The interface of each starting guest causes such changes, which would wake the name servers
+//! of all projects.
 
 use std::io;
 use std::os::fd::AsRawFd;

@@ -23,29 +23,29 @@ use std::sync::Arc;
 use basalt_model::acl::{Action, Direction, Protocol, Subject, Terms};
 use ipnet::IpNet;
 
-use crate::table::{chain, hooked, set};
+use crate::table::{base_chain, chain, set};
 use crate::{AclPolicy, AclRule, BridgeAcls, NicAcl, Verdict};
 
 /// The bit of the connection mark that lets replies pass. The other bits are left as they are.
-const ALLOWED: &str = "0x04000000";
+const ALLOWED_MARK: &str = "0x04000000";
 /// Bits of the packet mark, which a frame has only while it passes from one port of a bridge to another.
 const BRIDGED: u32 = 0x0100_0000;
 const FROM_GUEST: u32 = 0x0200_0000;
 const TO_GUEST: u32 = 0x0400_0000;
-/// The frame may be a flooded copy of one for somebody else, whose connection a rejection would end.
+/// The frame may be a flooded copy of a frame for another guest, whose connection a rejection would end.
 const MAYBE_FLOODED: u32 = 0x0800_0000;
 /// Rate limit of each logging rule, so that a packet flood does not flood the log.
-const LOGGED: &str = "limit rate 10/second burst 50 packets";
+const LOG_RATE_LIMIT: &str = "limit rate 10/second burst 50 packets";
 /// Neighbour discovery and multicast listener messages (RFC 4890, 4.4).
 const DISCOVERY: &str = "icmpv6 type { 130, 131, 132, 135, 136, 143 } accept";
-/// How guests get their addresses from servers on a LAN.
+/// DHCP and router discovery, by which guests get their addresses from servers on a LAN.
 const CONFIGURATION_REQUESTS: [&str; 2] =
     ["udp dport { 67, 547 } udp sport { 68, 546 } accept", "icmpv6 type 133 accept"];
 const CONFIGURATION_REPLIES: [&str; 2] =
     ["udp dport { 68, 546 } udp sport { 67, 547 } accept", "icmpv6 type 134 accept"];
 const MULTICAST: &str = "meta pkttype { broadcast, multicast }";
 
-/// The chains of the tables in the families `inet` and `bridge`; none without any list.
+/// Returns the chains of the tables in the families `inet` and `bridge`. Both are empty if the bridge has no ACL.
 pub(crate) fn chains(acls: &BridgeAcls) -> [Vec<String>; 2] {
     let policies = Policies::new(acls);
     if policies.0.is_empty() {
@@ -79,11 +79,11 @@ fn has_own_policy(acls: &BridgeAcls, nic: &NicAcl) -> bool {
     acls.network.as_ref() != Some(&nic.policy)
 }
 
-fn has(bit: u32) -> String {
+fn has_mark(bit: u32) -> String {
     format!("meta mark and {bit:#010x} != 0")
 }
 
-fn lacks(bit: u32) -> String {
+fn lacks_mark(bit: u32) -> String {
     format!("meta mark and {bit:#010x} == 0")
 }
 
@@ -91,7 +91,8 @@ fn mark(bit: u32) -> String {
     format!("meta mark set meta mark or {bit:#010x}")
 }
 
-/// The rule that looks `field` up; none without entries. nft refuses a key that is there twice.
+/// Returns a rule that looks up `field` in a verdict map; `None` without entries. Duplicate keys are merged, because
+/// nft rejects them.
 fn verdict_map(field: &str, entries: impl Iterator<Item = (String, String)>) -> Option<String> {
     let entries: BTreeMap<String, String> = entries.collect();
     if entries.is_empty() {
@@ -104,7 +105,7 @@ fn packet_chains(acls: &BridgeAcls, policies: &Policies<'_>) -> Vec<String> {
     let bridge = &acls.bridge;
     // The same reply as from a closed port of the target.
     let refuse =
-        [format!("{} drop", has(MAYBE_FLOODED)), "meta l4proto tcp reject with tcp reset".into(), "reject".into()];
+        [format!("{} drop", has_mark(MAYBE_FLOODED)), "meta l4proto tcp reject with tcp reset".into(), "reject".into()];
     let mut chains = vec![chain("refuse", &refuse)];
     for (position, policy) in policies.0.iter().enumerate() {
         chains.push(chain(&format!("ingress_{position}"), &rules(policy, Direction::Ingress, &policy.ingress)));
@@ -127,11 +128,11 @@ fn packet_chains(acls: &BridgeAcls, policies: &Policies<'_>) -> Vec<String> {
         "icmpv6 type { 130, 134, 135, 136, 143 } accept".into(),
         "goto by_address".into(),
     ];
-    chains.extend(hooked("input", "filter hook input priority filter", &input));
-    chains.extend(hooked("output", "filter hook output priority filter", &output));
+    chains.extend(base_chain("input", "filter hook input priority filter", &input));
+    chains.extend(base_chain("output", "filter hook output priority filter", &output));
     // A packet must pass the lists of its sender and those of its receiver, and `accept` ends a base chain.
-    chains.extend(hooked("sent", "filter hook forward priority filter", &sent(acls)));
-    chains.extend(hooked("received", "filter hook forward priority filter + 1", &received(acls, policies)));
+    chains.extend(base_chain("sent", "filter hook forward priority filter", &sent(acls)));
+    chains.extend(base_chain("received", "filter hook forward priority filter + 1", &received(acls, policies)));
     chains
 }
 
@@ -168,8 +169,8 @@ fn by_address(acls: &BridgeAcls, policies: &Policies<'_>) -> Vec<String> {
 fn sent(acls: &BridgeAcls) -> Vec<String> {
     let mut rules = vec![
         format!("iifname != \"{}\" accept", acls.bridge),
-        format!("{} goto by_sender", lacks(BRIDGED)),
-        format!("{} accept", lacks(FROM_GUEST)),
+        format!("{} goto by_sender", lacks_mark(BRIDGED)),
+        format!("{} accept", lacks_mark(FROM_GUEST)),
         DISCOVERY.into(),
     ];
     rules.extend(CONFIGURATION_REQUESTS.map(String::from));
@@ -180,11 +181,11 @@ fn sent(acls: &BridgeAcls) -> Vec<String> {
 fn received(acls: &BridgeAcls, policies: &Policies<'_>) -> Vec<String> {
     let mut rules = vec![
         format!("oifname != \"{}\" accept", acls.bridge),
-        format!("{} goto by_address", lacks(BRIDGED)),
-        format!("{} accept", lacks(TO_GUEST)),
+        format!("{} goto by_address", lacks_mark(BRIDGED)),
+        format!("{} accept", lacks_mark(TO_GUEST)),
         DISCOVERY.into(),
     ];
-    rules.extend(CONFIGURATION_REPLIES.map(|rule| format!("{} {rule}", lacks(FROM_GUEST))));
+    rules.extend(CONFIGURATION_REPLIES.map(|rule| format!("{} {rule}", lacks_mark(FROM_GUEST))));
     let receivers = acls.interfaces.iter().map(|nic| (nic.mac.to_string(), policies.goto("ingress", nic)));
     rules.extend(verdict_map("ether daddr", receivers));
     rules.extend(acls.network.as_ref().map(|_| format!("{} goto ingress_0", mark(MAYBE_FLOODED))));
@@ -209,22 +210,22 @@ fn frame_chains(acls: &BridgeAcls, policies: &Policies<'_>) -> Vec<String> {
             chains.push(chain(&format!("multicast_{position}"), &multicast_rules(policy)));
         }
         let mut multicast = vec!["ether type != { ip, ip6 } accept".to_owned(), DISCOVERY.into()];
-        multicast.extend(CONFIGURATION_REPLIES.map(|rule| format!("{} {rule}", lacks(FROM_GUEST))));
+        multicast.extend(CONFIGURATION_REPLIES.map(|rule| format!("{} {rule}", lacks_mark(FROM_GUEST))));
         let receivers = acls.interfaces.iter().map(|nic| (port(nic), policies.goto("multicast", nic)));
         multicast.extend(verdict_map("oifname", receivers));
         chains.push(chain("multicast", &multicast));
     }
     let (own, shared): (Vec<&NicAcl>, Vec<&NicAcl>) = acls.interfaces.iter().partition(|nic| has_own_policy(acls, nic));
     if !own.is_empty() && !shared.is_empty() {
-        // Interfaces without lists of their own have no address filter, and could pass for one with other rules.
+        // Interfaces without ACLs of their own have no address filter, and could impersonate one with other rules.
         let macs = set(own.iter().map(|nic| nic.mac));
         let forged = format!("iifname {} ether saddr {macs} drop", set(shared.into_iter().map(port)));
-        chains.extend(hooked("forged", "filter hook prerouting priority -300", &[forged]));
+        chains.extend(base_chain("forged", "filter hook prerouting priority -300", &[forged]));
     }
     let others = !(BRIDGED | FROM_GUEST | TO_GUEST | MAYBE_FLOODED);
     let unmark = format!("meta mark set meta mark and {others:#010x}");
-    chains.extend(hooked("set_marks", "filter hook forward priority -100", &marks));
-    chains.extend(hooked("clear_marks", "filter hook forward priority 100", &[unmark]));
+    chains.extend(base_chain("set_marks", "filter hook forward priority -100", &marks));
+    chains.extend(base_chain("clear_marks", "filter hook forward priority 100", &[unmark]));
     chains
 }
 
@@ -241,8 +242,8 @@ fn ordered(policy: &AclPolicy, direction: Direction) -> Vec<&AclRule> {
 
 fn rules(policy: &AclPolicy, direction: Direction, default: &Verdict) -> Vec<String> {
     let mut lines = vec![
-        format!("ct state related ct mark and {ALLOWED} != 0 accept"),
-        format!("ct state established ct direction reply ct mark and {ALLOWED} != 0 accept"),
+        format!("ct state related ct mark and {ALLOWED_MARK} != 0 accept"),
+        format!("ct state established ct direction reply ct mark and {ALLOWED_MARK} != 0 accept"),
     ];
     for rule in ordered(policy, direction) {
         for condition in matches(&rule.terms) {
@@ -274,10 +275,10 @@ fn verdict(condition: &str, verdict: &Verdict) -> Vec<String> {
     let mut lines = Vec::new();
     if let Some(prefix) = &verdict.logged {
         let plain: String = prefix.chars().filter(|c| c.is_ascii_graphic() && *c != '"').take(100).collect();
-        lines.push(format!("{condition}{LOGGED} log prefix \"{plain}: \" level info"));
+        lines.push(format!("{condition}{LOG_RATE_LIMIT} log prefix \"{plain}: \" level info"));
     }
     lines.push(match verdict.action {
-        Action::Allow => format!("{condition}ct mark set ct mark or {ALLOWED} accept"),
+        Action::Allow => format!("{condition}ct mark set ct mark or {ALLOWED_MARK} accept"),
         Action::AllowStateless => format!("{condition}accept"),
         Action::Drop => format!("{condition}drop"),
         Action::Reject => format!("{condition}goto refuse"),
@@ -303,7 +304,8 @@ fn matches(terms: &Terms) -> Vec<String> {
             if subjects.is_empty() {
                 continue;
             }
-            let ranges = merged(subjects.iter().filter_map(range).filter(|(first, _)| first.is_ipv4() == v4));
+            let ranges =
+                merge_address_ranges(subjects.iter().filter_map(range).filter(|(first, _)| first.is_ipv4() == v4));
             if ranges.is_empty() {
                 return None;
             }
@@ -321,7 +323,7 @@ fn protocol(protocol: &Protocol) -> String {
         (Some(kind), Some(code)) => format!("{word} type {kind} {word} code {code} "),
     };
     let ports = |word: &str, from: &[(u16, u16)], to: &[(u16, u16)]| {
-        let side = |side: &str, ports: &[(u16, u16)]| match joined(ports.to_vec(), |port| port.checked_add(1)) {
+        let side = |side: &str, ports: &[(u16, u16)]| match merge_ranges(ports.to_vec(), |port| port.checked_add(1)) {
             none if none.is_empty() => String::new(),
             all => format!("{word} {side} {} ", any_of(&all)),
         };
@@ -356,27 +358,27 @@ fn range(subject: &Subject) -> Option<(IpAddr, IpAddr)> {
     }
 }
 
-fn merged(ranges: impl Iterator<Item = (IpAddr, IpAddr)>) -> Vec<String> {
-    joined(ranges.collect(), |ip| match ip {
+fn merge_address_ranges(ranges: impl Iterator<Item = (IpAddr, IpAddr)>) -> Vec<String> {
+    merge_ranges(ranges.collect(), |ip| match ip {
         IpAddr::V4(ip) => u32::from(ip).checked_add(1).map(|next| IpAddr::V4(next.into())),
         IpAddr::V6(ip) => u128::from(ip).checked_add(1).map(|next| IpAddr::V6(next.into())),
     })
 }
 
 /// Ranges as nft requires them: merged so that they neither overlap nor touch.
-fn joined<T: Ord + Copy + ToString>(mut ranges: Vec<(T, T)>, next: impl Fn(T) -> Option<T>) -> Vec<String> {
+fn merge_ranges<T: Ord + Copy + ToString>(mut ranges: Vec<(T, T)>, next: impl Fn(T) -> Option<T>) -> Vec<String> {
     ranges.sort_unstable();
-    let mut apart: Vec<(T, T)> = Vec::new();
+    let mut disjoint: Vec<(T, T)> = Vec::new();
     for (first, last) in ranges {
-        match apart.last_mut() {
+        match disjoint.last_mut() {
             Some((_, end)) if next(*end).is_none_or(|next| first <= next) => *end = last.max(*end),
-            Some(_) | None => apart.push((first, last)),
+            Some(_) | None => disjoint.push((first, last)),
         }
     }
     let text = |(first, last): (T, T)| {
         if first == last { first.to_string() } else { format!("{}-{}", first.to_string(), last.to_string()) }
     };
-    apart.into_iter().map(text).collect()
+    disjoint.into_iter().map(text).collect()
 }
 
 #[cfg(test)]

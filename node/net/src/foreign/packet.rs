@@ -9,7 +9,7 @@ use serde_json::Value;
 const HEADERS: [&str; 13] =
     ["ip", "ip6", "tcp", "udp", "udplite", "icmp", "icmpv6", "igmp", "sctp", "dccp", "ah", "esp", "comp"];
 
-/// A packet whose way through the rules is followed.
+/// A sample packet that is traced through the rules.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Packet<'a> {
     pub(super) ipv4: bool,
@@ -17,7 +17,7 @@ pub(super) struct Packet<'a> {
     pub(super) from: &'a str,
     /// The interface that it leaves by; `None` if it is for this host.
     pub(super) to: Option<&'a str>,
-    /// Where it may come from; `None` if that can be anywhere.
+    /// The possible source addresses; `None` for any.
     pub(super) source: Option<IpNet>,
     pub(super) destination: Option<IpNet>,
     pub(super) protocol: &'static str,
@@ -42,7 +42,7 @@ enum Field<'a> {
     Text(&'a str),
     Port(u16),
     Net(IpNet),
-    /// It belongs to another protocol: no comparison is true, not even `!=`.
+    /// The field belongs to another protocol than the packet's: no comparison is true, not even `!=`.
     Absent,
 }
 
@@ -56,7 +56,7 @@ impl Packet<'_> {
                 continue;
             };
             let verdict = match name.as_str() {
-                "match" => match self.meets(content) {
+                "match" => match self.matches_condition(content) {
                     Some(false) => return None,
                     Some(true) => continue,
                     None => {
@@ -65,10 +65,10 @@ impl Packet<'_> {
                     }
                 },
                 "vmap" => {
-                    let (verdict, known) = self.mapped(content)?;
+                    let (verdict, known) = self.map_verdict(content)?;
                     return Some((verdict, certain && known));
                 }
-                // Of an extension of iptables, only the name is listed.
+                // For an iptables extension, nft lists only the name.
                 "xt" if content["type"] == "target" => match content["name"].as_str() {
                     Some("REJECT") => Verdict::Drop,
                     Some("NFQUEUE") => Verdict::Accept,
@@ -94,7 +94,7 @@ impl Packet<'_> {
     }
 
     /// Whether a condition is met; `None` if it cannot be read.
-    fn meets(&self, condition: &Value) -> Option<bool> {
+    fn matches_condition(&self, condition: &Value) -> Option<bool> {
         let field = self.field(&condition["left"])?;
         if matches!(field, Field::Absent) {
             return Some(false);
@@ -108,7 +108,7 @@ impl Packet<'_> {
     }
 
     /// Returns the verdict for the packet in a map, and whether it is certain.
-    fn mapped<'r>(&self, map: &'r Value) -> Option<(Verdict<'r>, bool)> {
+    fn map_verdict<'r>(&self, map: &'r Value) -> Option<(Verdict<'r>, bool)> {
         let unknown = Some((Verdict::Accept, false));
         let (Some(field), Some(pairs)) = (self.field(&map["key"]), map["data"]["set"].as_array()) else {
             return unknown;
@@ -123,7 +123,7 @@ impl Packet<'_> {
         None
     }
 
-    /// Returns what a condition is about; `None` if it cannot be read.
+    /// Returns the packet's value for the left side of a condition; `None` if the expression is not understood.
     fn field(&self, expression: &Value) -> Option<Field<'_>> {
         if let Some(key) = expression["meta"]["key"].as_str() {
             return match key {
@@ -137,7 +137,7 @@ impl Packet<'_> {
         }
         match expression["ct"]["key"].as_str() {
             Some("state") => return Some(Field::Text(if self.reply { "established" } else { "new" })),
-            // The first packet of a connection, whose destination nobody has translated.
+            // The first packet of a connection has no status bits, as its destination has not been translated.
             Some("status") if !self.reply => return Some(Field::Text("")),
             Some(_) => return None,
             None => {}
@@ -160,7 +160,7 @@ impl Packet<'_> {
 }
 
 impl Field<'_> {
-    /// Whether it is one of these values; `None` if they cannot be read, or apply to some such packets only.
+    /// Whether the field matches one of `values`; `None` if they are not understood, or match only part of a subnet.
     fn fits(&self, values: &Value) -> Option<bool> {
         let values = values.get("set").unwrap_or(values);
         if let Some(all) = values.as_array() {

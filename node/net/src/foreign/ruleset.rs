@@ -1,4 +1,4 @@
-//! The rules of a host, except ours.
+//! The firewall rules that other programs have loaded on this host.
 
 use std::collections::BTreeMap;
 
@@ -7,7 +7,7 @@ use serde_json::Value;
 use super::packet::{Packet, Verdict};
 
 /// Deepest nesting of chains that the kernel allows.
-const DEPTH: u8 = 16;
+const MAX_CHAIN_DEPTH: u8 = 16;
 
 /// Chains of one table, with their rules.
 type Chains = BTreeMap<String, Vec<Vec<Value>>>;
@@ -16,22 +16,22 @@ type Chains = BTreeMap<String, Vec<Vec<Value>>>;
 #[derive(Debug, Default)]
 pub(super) struct Ruleset {
     tables: BTreeMap<String, Chains>,
-    bases: Vec<Base>,
+    base_chains: Vec<BaseChain>,
 }
 
-/// A chain that the kernel calls.
+/// A base chain: one that is attached to a netfilter hook.
 #[derive(Debug)]
-struct Base {
+struct BaseChain {
     table: String,
     chain: String,
     hook: String,
-    /// Whether it drops packets that no rule decides about.
+    /// Whether the policy of the chain is `drop`.
     drops: bool,
 }
 
-/// What becomes of a packet in a chain, the best last.
+/// The outcome for a packet in a chain, ordered from worst to best.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-enum Fate {
+enum Outcome {
     Dropped,
     Undecided,
     Accepted,
@@ -43,17 +43,17 @@ impl Ruleset {
         for object in objects(listing) {
             let chain = &object["chain"];
             let rule = &object["rule"];
-            if let (Some((family, table)), Some(name)) = (place(chain), chain["name"].as_str()) {
+            if let (Some((family, table)), Some(name)) = (family_and_table(chain), chain["name"].as_str()) {
                 let table = format!("{family} {table}");
                 if let Some(hook) = chain["hook"].as_str() {
                     let hook = hook.to_owned();
                     let drops = chain["policy"] == "drop";
                     let chain = name.to_owned();
-                    self.bases.push(Base { table: table.clone(), chain, hook, drops });
+                    self.base_chains.push(BaseChain { table: table.clone(), chain, hook, drops });
                 }
                 self.tables.entry(table).or_default().entry(name.to_owned()).or_default();
             }
-            if let (Some((family, table)), Some(name)) = (place(rule), rule["chain"].as_str()) {
+            if let (Some((family, table)), Some(name)) = (family_and_table(rule), rule["chain"].as_str()) {
                 let statements = rule["expr"].as_array().cloned().unwrap_or_default();
                 let chains = self.tables.entry(format!("{family} {table}")).or_default();
                 chains.entry(name.to_owned()).or_default().push(statements);
@@ -62,14 +62,14 @@ impl Ruleset {
     }
 
     /// Returns the tables that drop a packet for certain.
-    pub(super) fn dropping(&self, packet: &Packet<'_>) -> impl Iterator<Item = &str> {
+    pub(super) fn dropping_tables(&self, packet: &Packet<'_>) -> impl Iterator<Item = &str> {
         let hook = if packet.to.is_some() { "forward" } else { "input" };
         let ipv4 = packet.ipv4;
         let sees = move |table: &str| {
             if ipv4 { !table.starts_with("ip6") } else { table.starts_with("ip6") || table.starts_with("inet") }
         };
-        let concerned = self.bases.iter().filter(move |base| base.hook == hook && sees(&base.table));
-        concerned.filter(move |base| self.drops(base, packet)).map(|base| base.table.as_str())
+        let attached = self.base_chains.iter().filter(move |base| base.hook == hook && sees(&base.table));
+        attached.filter(move |base| self.drops(base, packet)).map(|base| base.table.as_str())
     }
 
     /// Whether the table has a chain whose name starts with `start`.
@@ -77,25 +77,25 @@ impl Ruleset {
         self.tables.get(table).is_some_and(|chains| chains.keys().any(|name| name.starts_with(start)))
     }
 
-    fn drops(&self, base: &Base, packet: &Packet<'_>) -> bool {
-        let fate = self.tables.get(&base.table).map(|chains| walk(chains, &base.chain, packet, DEPTH));
-        match fate {
-            Some(Fate::Dropped) => true,
-            Some(Fate::Accepted) => false,
-            Some(Fate::Undecided) | None => base.drops,
+    fn drops(&self, base: &BaseChain, packet: &Packet<'_>) -> bool {
+        let outcome = self.tables.get(&base.table).map(|chains| walk(chains, &base.chain, packet, MAX_CHAIN_DEPTH));
+        match outcome {
+            Some(Outcome::Dropped) => true,
+            Some(Outcome::Accepted) => false,
+            Some(Outcome::Undecided) | None => base.drops,
         }
     }
 }
 
-/// Returns the tables of others that filter packets for this host or routed ones, by family and name, and whether each
-/// has only the chains that iptables makes for that.
-pub(super) fn filtering(chains: &Value) -> BTreeMap<(&str, &str), bool> {
+/// Returns the tables of other programs that filter input or forwarded packets, by family and name. The value says
+/// whether all such chains have iptables' names, `INPUT` and `FORWARD`.
+pub(super) fn filtering_tables(chains: &Value) -> BTreeMap<(&str, &str), bool> {
     let mut found = BTreeMap::new();
     for chain in objects(chains).map(|object| &object["chain"]) {
-        let (Some(table), Some(hook)) = (place(chain), chain["hook"].as_str()) else { continue };
+        let (Some(table), Some(hook)) = (family_and_table(chain), chain["hook"].as_str()) else { continue };
         if chain["type"] == "filter" && ["input", "forward"].contains(&hook) {
-            let usual = chain["name"] == hook.to_uppercase();
-            *found.entry(table).or_insert(true) &= usual;
+            let has_iptables_names = chain["name"] == hook.to_uppercase();
+            *found.entry(table).or_insert(true) &= has_iptables_names;
         }
     }
     found
@@ -106,33 +106,33 @@ fn objects(listing: &Value) -> impl Iterator<Item = &Value> {
 }
 
 /// Returns the family and the table of a chain or a rule; `None` for ours, and for those that see no routed packets.
-fn place(object: &Value) -> Option<(&str, &str)> {
+fn family_and_table(object: &Value) -> Option<(&str, &str)> {
     let family = object["family"].as_str()?;
     let table = object["table"].as_str()?;
     (!["bridge", "netdev", "arp"].contains(&family) && !table.starts_with("basalt_")).then_some((family, table))
 }
 
-/// Returns the best that can become of a packet in a chain: if it is uncertain whether a rule applies, both are
-/// possible.
-fn walk(chains: &Chains, chain: &str, packet: &Packet<'_>, depth: u8) -> Fate {
-    let Some(depth) = depth.checked_sub(1) else { return Fate::Undecided };
-    let mut best = Fate::Dropped;
+/// Returns the best possible outcome for a packet in a chain. If it is uncertain whether a rule matches, both cases are
+/// considered.
+fn walk(chains: &Chains, chain: &str, packet: &Packet<'_>, depth: u8) -> Outcome {
+    let Some(depth) = depth.checked_sub(1) else { return Outcome::Undecided };
+    let mut best = Outcome::Dropped;
     for rule in chains.get(chain).into_iter().flatten() {
         let Some((verdict, certain)) = packet.verdict(rule) else { continue };
-        let fate = match verdict {
-            Verdict::Accept => Fate::Accepted,
-            Verdict::Drop => Fate::Dropped,
-            Verdict::Return => Fate::Undecided,
+        let outcome = match verdict {
+            Verdict::Accept => Outcome::Accepted,
+            Verdict::Drop => Outcome::Dropped,
+            Verdict::Return => Outcome::Undecided,
             Verdict::Goto(other) => walk(chains, other, packet, depth),
             Verdict::Jump(other) => match walk(chains, other, packet, depth) {
-                Fate::Undecided => continue,
-                decided @ (Fate::Dropped | Fate::Accepted) => decided,
+                Outcome::Undecided => continue,
+                decided @ (Outcome::Dropped | Outcome::Accepted) => decided,
             },
         };
-        best = best.max(fate);
-        if certain || best == Fate::Accepted {
+        best = best.max(outcome);
+        if certain || best == Outcome::Accepted {
             return best;
         }
     }
-    best.max(Fate::Undecided)
+    best.max(Outcome::Undecided)
 }

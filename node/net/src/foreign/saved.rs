@@ -85,7 +85,7 @@ fn verdict(option: &str, target: &str) -> Value {
     }
 }
 
-/// iptables ends the start of a name with `+`, nft with `*`.
+/// Converts an interface name. The wildcard is `+` in iptables, and `*` in nft.
 fn name(word: Option<&str>) -> Value {
     word.unwrap_or_default().replace('+', "*").into()
 }

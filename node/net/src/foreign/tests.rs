@@ -206,10 +206,10 @@ async fn only_tables_that_filter_are_listed() {
     let list = ["nft", "-j", "-t", "list", "chains"];
     runner.on(&list, listed(&[ours.clone(), chain("ip", "nat", "INPUT", "nat")]));
     runner.on(&list, listed(&[ours, chain("ip", "filter", "INPUT", "filter")]));
-    assert_eq!(look(&runner, vec![bridge("lab")], None).await.unwrap(), BTreeMap::new());
+    assert_eq!(find_blocked_bridges(&runner, vec![bridge("lab")], None).await.unwrap(), BTreeMap::new());
     assert_eq!(runner.argvs().iter().filter(|argv| argv[0] == "nft").count(), 1);
     runner.on(&["iptables-nft-save", "-t", "filter"], Answer::ok(UFW));
-    let found = look(&runner, vec![bridge("lab")], None).await.unwrap();
+    let found = find_blocked_bridges(&runner, vec![bridge("lab")], None).await.unwrap();
     assert!(found[&IfName::new("lab").unwrap()].contains("drops DHCP requests, DNS requests"), "{found:?}");
     // iptables does not list a table that also has rules of nft.
     let incompatible = Answer::ok("# Table `filter' is incompatible, use 'nft' tool.\n");
@@ -217,5 +217,5 @@ async fn only_tables_that_filter_are_listed() {
     runner.on(&list, listed(&[chain("ip", "filter", "INPUT", "filter")]));
     runner.on(&["iptables-nft-save", "-t", "filter"], incompatible);
     runner.on(&["nft", "-j", "-t", "list", "table", "ip", "filter"], Answer::fail(1, "busy"));
-    assert!(look(&runner, vec![bridge("lab")], None).await.is_err());
+    assert!(find_blocked_bridges(&runner, vec![bridge("lab")], None).await.is_err());
 }

@@ -16,7 +16,7 @@ const FAMILIES: [&str; 2] = ["inet", "bridge"];
 impl Host {
     /// Applies the access lists of a bridge, which need not exist yet.
     pub async fn ensure_acls(&self, acls: &BridgeAcls) -> Result<(), Error> {
-        let _one = self.acl_changes.lock().await;
+        let _lock = self.acl_changes.lock().await;
         let bridge = &acls.bridge;
         for (family, chains) in FAMILIES.into_iter().zip(acl::chains(acls)) {
             let state = State::of_acls(&self.state_dir, bridge).part(family);
@@ -32,7 +32,7 @@ impl Host {
     }
 
     pub(super) async fn remove_acls(&self, bridge: &IfName) -> Result<(), Error> {
-        let _one = self.acl_changes.lock().await;
+        let _lock = self.acl_changes.lock().await;
         let state = State::of_acls(&self.state_dir, bridge);
         for family in FAMILIES {
             table(family, &state.part(family), bridge).ensure(&*self.runner, &[]).await?;
@@ -56,7 +56,7 @@ impl Host {
             let mistake =
                 "ACLs and restricted projects need the kernel module br_netfilter: install and load it".to_owned();
             loaded.map_err(|_| Error::Partial { bridge: bridge.clone(), mistake })?;
-            sysctl::spare_other_bridges(bridge);
+            sysctl::exempt_other_bridges(bridge);
         }
         netlink::filter_bridged(bridge).await.map_err(failed(bridge, "filter the traffic between its ports"))
     }

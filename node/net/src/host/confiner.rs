@@ -63,22 +63,20 @@ pub struct UnsavedTables {
 }
 
 impl UnsavedTables {
-    /// Records them for [`Host::restore_tables`]. That takes longer with every guest, so a start must not wait for it.
-    ///
-    /// # Errors
-    /// The file cannot be written.
+    /// Saves the tables for [`Host::restore_tables`]. The time grows with the number of guests, so the start of a guest
+    /// must not wait for it.
     pub async fn save(self) -> Result<(), Error> {
         let UnsavedTables { state, parts } = self;
         let write = move |state: &State| {
             state.create()?;
-            state.write(table::TEXT, &tables::replacement(&parts))
+            state.write(table::SCRIPT_FILE, &tables::replacement(&parts))
         };
         state.in_background(write).await
     }
 }
 
 impl Host {
-    /// Creates the value for the name servers of confined guests; the host is not changed yet.
+    /// Creates the manager of the name servers of confined guests; the host is not changed yet.
     pub fn resolvers(&self) -> Resolvers {
         Resolvers::new(Arc::clone(&self.runner), State::of_tenants(&self.state_dir).part(RESOLVERS))
     }
@@ -95,7 +93,7 @@ impl Host {
 }
 
 impl Confiner {
-    /// Creates the value; the host is not changed yet.
+    /// Creates a confiner; the host is not changed yet.
     pub fn new(host: Arc<Host>) -> Self {
         Confiner {
             state: State::of_tenants(&host.state_dir),
@@ -159,10 +157,7 @@ impl Confiner {
         have_changed
     }
 
-    /// Undoes what other programs have changed in the tables. It takes longer with every guest.
-    ///
-    /// # Errors
-    /// The tables cannot be listed or loaded.
+    /// Undoes what other programs have changed in the tables. The time grows with the number of guests.
     pub async fn repair(&mut self, change: ForeignChange) -> Result<(), Error> {
         self.tables.repair(&*self.host.runner, change).await
     }
@@ -178,10 +173,8 @@ impl Confiner {
     }
 
     /// Gives each client one IPv4 address of a bridge whose DHCP server would otherwise choose, so that the address can
-    /// be filtered. A client may ask for an address. The server follows when its leases are next ensured.
-    ///
-    /// # Errors
-    /// The files of the bridge cannot be read or written.
+    /// be filtered. A client may ask for an address. The DHCP server uses the reservations after the next
+    /// [`Host::ensure_leases`].
     pub async fn reserve(
         &self,
         bridge: &IfName,

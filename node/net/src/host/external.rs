@@ -9,37 +9,37 @@ use crate::netlink::{self, Change};
 use crate::state::State;
 use crate::{BridgeSpec, Error, ExternalPort, IfName, Link, Scope};
 
-const ATTACHED: &str = "external";
+const ATTACHED_FILE: &str = "external";
 
-/// Attaches all interfaces that can be, and returns the first mistake.
+/// Attaches as many interfaces as possible, and returns the first error.
 pub(super) async fn ensure(state: &State, bridge: &Link, spec: &BridgeSpec) -> Result<(), Error> {
     let wanted: Vec<String> = spec.external.iter().map(ToString::to_string).collect();
     release(state, Some(bridge), &wanted).await?;
-    let before = state.read(ATTACHED)?.unwrap_or_default();
+    let before = state.read(ATTACHED_FILE)?.unwrap_or_default();
     let mut ports = Vec::new();
-    let mut done = Ok(());
+    let mut result = Ok(());
     for (port, text) in spec.external.iter().zip(&wanted) {
         let known = port.vlan.is_none() || before.lines().any(|line| line == text);
         if known || find(&port.name).await?.is_none() {
             ports.push((port, text.as_str()))
         } else {
-            done = done.and(Err(refuse(spec, port, "exists already: specify only its name")))
+            result = result.and(Err(refuse(spec, port, "exists already: specify only its name")))
         }
     }
     if ports.is_empty() {
-        state.forget(ATTACHED)?
+        state.forget(ATTACHED_FILE)?
     } else {
-        state.write(ATTACHED, &ports.iter().map(|(_, text)| *text).collect::<Vec<_>>().join("\n"))?
+        state.write(ATTACHED_FILE, &ports.iter().map(|(_, text)| *text).collect::<Vec<_>>().join("\n"))?
     }
     for (port, _) in ports {
-        done = done.and(attach(bridge, spec, port).await);
+        result = result.and(attach(bridge, spec, port).await);
     }
-    done
+    result
 }
 
 /// Releases the interfaces that are not in `kept`. The bridge may be gone.
 pub(super) async fn release(state: &State, bridge: Option<&Link>, kept: &[String]) -> Result<(), Error> {
-    let Some(attached) = state.read(ATTACHED)? else { return Ok(()) };
+    let Some(attached) = state.read(ATTACHED_FILE)? else { return Ok(()) };
     for port in attached.lines().filter(|port| !kept.iter().any(|kept| kept == port)) {
         let (name, created) = port.split_once('/').map_or((port, false), |(name, _)| (name, true));
         let Ok(name) = IfName::new(name) else { continue };

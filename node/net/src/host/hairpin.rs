@@ -5,7 +5,7 @@
 
 use super::{Host, failed, find};
 use crate::state::State;
-use crate::table::{Table, hooked};
+use crate::table::{Table, base_chain};
 use crate::{Error, HwAddr, IfName, netlink};
 
 const NAME: &str = "basalt__hairpins";
@@ -37,7 +37,8 @@ impl Host {
             format!("iifname \"{port}\" oifname \"{port}\" ether daddr != {mac} drop")
         };
         let rules: Vec<String> = all.iter().map(rule).collect();
-        let chains: Vec<String> = hooked("forward", "filter hook forward priority -200", &rules).into_iter().collect();
+        let chains: Vec<String> =
+            base_chain("forward", "filter hook forward priority -200", &rules).into_iter().collect();
         let of = IfName::new("hairpins").expect("this is a valid interface name");
         Table { family: "bridge", name: NAME.to_owned(), state: &state, of: &of }.ensure(&*self.runner, &chains).await
     }

@@ -1,16 +1,16 @@
 //! Routes to more subnets behind a bridge.
 //!
-//! They are written down before they are added: others on the bridge are left alone.
+//! Routes are recorded before they are added, so that routes that other programs add to the bridge are left alone.
 
 use ipnet::IpNet;
 
 use super::failed;
 use crate::{BridgeSpec, Error, Link, netlink, state::State};
 
-const ADDED: &str = "routes";
+const ROUTES_FILE: &str = "routes";
 
 pub(super) async fn ensure(state: &State, bridge: &Link, spec: &BridgeSpec) -> Result<(), Error> {
-    let added = state.read(ADDED)?;
+    let added = state.read(ROUTES_FILE)?;
     // The routes of the host need not be listed for most bridges.
     if spec.routes.is_empty() && added.is_none() {
         return Ok(());
@@ -20,16 +20,16 @@ pub(super) async fn ensure(state: &State, bridge: &Link, spec: &BridgeSpec) -> R
         netlink::remove_route(bridge.index, *net).await.map_err(failed(&spec.name, "remove a route"))?;
     }
     if spec.routes.is_empty() {
-        return state.forget(ADDED);
+        return state.forget(ROUTES_FILE);
     }
-    state.write(ADDED, &spec.routes.iter().map(ToString::to_string).collect::<Vec<_>>().join("\n"))?;
+    state.write(ROUTES_FILE, &spec.routes.iter().map(ToString::to_string).collect::<Vec<_>>().join("\n"))?;
     let present = netlink::routes(bridge.index).await.map_err(failed(&spec.name, "list its routes"))?;
-    let mut done = Ok(());
+    let mut result = Ok(());
     for net in spec.routes.iter().filter(|net| !present.contains(net)) {
-        done = done.and(netlink::add_route(bridge.index, *net).await.map_err(|error| {
+        result = result.and(netlink::add_route(bridge.index, *net).await.map_err(|error| {
             // Another route to the same subnet, for example.
             Error::Partial { bridge: spec.name.clone(), mistake: format!("cannot route {net} to it: {error}") }
         }));
     }
-    done
+    result
 }

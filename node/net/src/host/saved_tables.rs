@@ -12,13 +12,13 @@ impl Host {
     /// Reloads those of our tables that another program has removed.
     ///
     /// # Errors
-    /// The saved files cannot be read, or nft rejects a script. It loads the other scripts all the same.
+    /// The saved files cannot be read, or nft rejects a script. The other scripts are still loaded.
     pub async fn restore_tables(&self) -> Result<(), Error> {
         let _changes = self.changes.lock().await;
         let _acl_changes = self.acl_changes.lock().await;
         let _port_changes = self.port_changes.lock().await;
         // In the order of their paths, so the filters in `.acls`, `.ports` and `.tenants` are back before any bridge's NAT.
-        let scripts = state::read_all(&self.state_dir, table::TEXT).await?;
+        let scripts = state::read_all(&self.state_dir, table::SCRIPT_FILE).await?;
         if scripts.is_empty() {
             return Ok(());
         }

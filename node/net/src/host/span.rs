@@ -32,18 +32,18 @@ pub use reassigned::Assignment;
 pub use relay::Relay;
 
 /// The file with the name of the interface. It is written first and removed last.
-const MADE: &str = "span";
+const INTERFACE_FILE: &str = "span";
 /// The name of the interface, before its identifier.
 const PREFIX: &str = "bsx";
-/// Guests start only after the names of the members are looked up.
-const LOOKUP: Duration = Duration::from_secs(1);
-/// A bridge drops frames silently that are too large for a port, whereas the tunnel replies with the MTU of its path.
-/// So it accepts those of guests that have not learned the network's MTU.
-const LOWEST_MTU: u32 = 1500;
+/// Time limit for resolving a member's name. It is short, because starting guests wait for the lookups.
+const LOOKUP_TIMEOUT: Duration = Duration::from_secs(1);
+/// A bridge silently drops frames that are too large for a port, whereas the tunnel reports its path MTU. With this
+/// minimum, frames of guests that have not learned the network's MTU still reach the tunnel.
+const MIN_MTU: u32 = 1500;
 
 /// What a host remembers about its tunnels.
 #[derive(Debug, Default)]
-pub(super) struct Memory {
+pub(super) struct TunnelState {
     problems: Mutex<BTreeMap<IfName, String>>,
     /// The last address of each member: an outage of DNS must not take the tunnel down.
     addresses: Mutex<BTreeMap<String, IpAddr>>,
@@ -52,7 +52,7 @@ pub(super) struct Memory {
     underlay: Mutex<Option<Underlay>>,
 }
 
-impl Memory {
+impl TunnelState {
     pub(super) fn problems(&self) -> BTreeMap<IfName, String> {
         locked(&self.problems).clone()
     }
@@ -63,12 +63,12 @@ impl Memory {
 
     fn is_own(&self, ip: IpAddr, links: &[Link]) -> bool {
         let mut own = locked(&self.own);
-        *own = holder(links, ip).map(|_| ip).or(*own);
+        *own = link_with_address(links, ip).map(|_| ip).or(*own);
         *own == Some(ip)
     }
 
     pub(super) async fn resolve(&self, member: &str) -> Option<IpAddr> {
-        let found = timeout(LOOKUP, lookup_host(member)).await.ok().and_then(Result::ok);
+        let found = timeout(LOOKUP_TIMEOUT, lookup_host(member)).await.ok().and_then(Result::ok);
         // The order of several addresses may change from one lookup to the next.
         let found = found.and_then(|all| all.map(|address| address.ip()).min());
         let mut known = locked(&self.addresses);
@@ -83,13 +83,14 @@ fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 
 /// The addresses of a tunnel's ends, all of one family.
 #[derive(Debug)]
-struct Ends {
+struct TunnelEnds {
     local: IpAddr,
     peers: BTreeSet<IpAddr>,
 }
 
 impl Host {
-    /// Forgets where these guests were, so that frames for them go to all hosts until they have answered.
+    /// Removes the forwarding entries of migrated guests, so that frames for them are flooded to all hosts until they
+    /// answer.
     pub async fn forget_places(&self, spec: &BridgeSpec, moved: &BTreeSet<HwAddr>) -> Result<(), Error> {
         let Some(span) = &spec.span else { return Ok(()) };
         let name = interface(span);
@@ -103,7 +104,7 @@ impl Host {
 
     /// Keeps guests from using former addresses that other interfaces have now. `all` are the interfaces of all hosts.
     pub async fn ensure_assignments(&self, spec: &BridgeSpec, all: &[Assignment]) -> Result<(), Error> {
-        let _one = self.changes.lock().await;
+        let _lock = self.changes.lock().await;
         let state = State::new(&self.state_dir, &spec.name);
         if reassigned::record(&state, all)? {
             reassigned::enforce(&*self.runner, &state, spec).await?;
@@ -121,7 +122,7 @@ impl Host {
         if let Err(error) = reassigned::enforce(&*self.runner, state, spec).await {
             problems.push(format!("restart the instances whose addresses have changed: {}", chain(&error)));
         }
-        problems.extend(clash(spec, &fs::read_to_string("/proc/thread-self/net/route").unwrap_or_default()));
+        problems.extend(route_conflict(spec, &fs::read_to_string("/proc/thread-self/net/route").unwrap_or_default()));
         let mut known = locked(&self.spans.problems);
         if problems.is_empty() {
             known.remove(&spec.name);
@@ -139,12 +140,12 @@ impl Host {
 
     /// Removes the interface, and then its rules.
     async fn remove_tunnel(&self, state: &State, bridge: &IfName) -> Result<(), Error> {
-        let Some(made) = state.read(MADE)? else { return Ok(()) };
-        if let Ok(name) = IfName::new(made) {
+        let Some(recorded_name) = state.read(INTERFACE_FILE)? else { return Ok(()) };
+        if let Ok(name) = IfName::new(recorded_name) {
             delete(&name).await?;
         }
         rules::remove(&*self.runner, state, bridge).await?;
-        state.forget(MADE)
+        state.forget(INTERFACE_FILE)
     }
 
     async fn join(
@@ -157,7 +158,7 @@ impl Host {
     ) -> Result<(), Error> {
         let name = interface(span);
         let links = self.list_links().await?;
-        // Those of an earlier network of this name, which the new rules would not cover.
+        // Tunnels left from an earlier network of this name, which the new rules would not cover.
         let is_stale = |link: &&Link| {
             let is_tunnel = link.is_kind("vxlan") && link.name.starts_with(PREFIX);
             is_tunnel && link.master == Some(bridge.index) && link.name != name.as_str()
@@ -168,17 +169,17 @@ impl Host {
         let ends = self.ends(span, &links, problems).await;
         *locked(&self.spans.underlay) = ends.as_ref().and_then(|ends| underlay(ends, &links));
         let Some(ends) = ends else { return self.remove_tunnel(state, &spec.name).await };
-        state.write(MADE, name.as_str())?;
-        if let Err(error) = rules::ensure(&*self.runner, state, spec, (&name, &ends)).await {
+        state.write(INTERFACE_FILE, name.as_str())?;
+        if let Err(error) = rules::ensure(&*self.runner, state, spec, &name, &ends).await {
             delete(&name).await?;
             return Err(error);
         }
-        problems.extend(too_narrow(spec, ends.local, &links));
-        let link = make(&name, span.id, ends.local, &spec.name).await?;
+        problems.extend(mtu_problem(spec, ends.local, &links));
+        let link = ensure_vxlan(&name, span.id, ends.local, &spec.name).await?;
         flood_to(&name, link.index, &ends.peers).await?;
-        sysctl::silence(&name);
+        sysctl::disable_ipv6(&name);
         let change = Change {
-            mtu: Some(spec.mtu.unwrap_or(0).max(LOWEST_MTU)).filter(|mtu| *mtu != link.mtu),
+            mtu: Some(spec.mtu.unwrap_or(0).max(MIN_MTU)).filter(|mtu| *mtu != link.mtu),
             master: Some(bridge.index).filter(|index| link.master != Some(*index)),
             up: !link.up,
             ..Change::default()
@@ -189,8 +190,8 @@ impl Host {
         Ok(())
     }
 
-    /// Returns the ends of the tunnel; `None` if it would lead to nobody.
-    async fn ends(&self, span: &Span, links: &[Link], problems: &mut Vec<String>) -> Option<Ends> {
+    /// Returns the addresses of the tunnel's ends; `None` if there is no usable peer.
+    async fn ends(&self, span: &Span, links: &[Link], problems: &mut Vec<String>) -> Option<TunnelEnds> {
         let lookups = span.peers.iter().map(|peer| self.spans.resolve(peer));
         let found = futures_util::future::join_all(lookups).await;
         let found: Vec<Option<IpAddr>> = found.into_iter().map(|ip| ip.filter(|ip| !ip.is_loopback())).collect();
@@ -214,7 +215,7 @@ impl Host {
                 ));
             }
         }
-        Some(Ends { local: local?, peers }).filter(|ends| !ends.peers.is_empty())
+        Some(TunnelEnds { local: local?, peers }).filter(|ends| !ends.peers.is_empty())
     }
 }
 
@@ -227,13 +228,14 @@ async fn delete(name: &IfName) -> Result<(), Error> {
     netlink::delete(link.index).await.map_err(failed(name, "delete it"))
 }
 
-fn holder(links: &[Link], ip: IpAddr) -> Option<&Link> {
+fn link_with_address(links: &[Link], ip: IpAddr) -> Option<&Link> {
     links.iter().find(|link| link.addresses.iter().any(|address| address.ip == ip))
 }
 
-/// Leaves out the members behind a router, whose packets may arrive on another link than that with the address.
-fn underlay(ends: &Ends, links: &[Link]) -> Option<Underlay> {
-    let link = holder(links, ends.local)?;
+/// Returns the link and the on-link peers of the tunnel. Members behind a router are left out: their packets may arrive
+/// on another link.
+fn underlay(ends: &TunnelEnds, links: &[Link]) -> Option<Underlay> {
+    let link = link_with_address(links, ends.local)?;
     let own = link.addresses.iter().find(|address| address.ip == ends.local)?;
     let subnet = IpNet::new(own.ip, own.prefix).ok()?;
     let peers = ends.peers.iter().copied().filter(|peer| subnet.contains(peer)).collect();
@@ -248,8 +250,8 @@ async fn source_towards(peer: IpAddr) -> Option<IpAddr> {
     socket.local_addr().ok().map(|address| address.ip())
 }
 
-/// Returns the interface, which is made again if its settings differ: the kernel can change few of them.
-async fn make(name: &IfName, id: u32, local: IpAddr, bridge: &IfName) -> Result<Link, Error> {
+/// Creates the VXLAN interface, or recreates it if its settings differ: the kernel can change few of them.
+async fn ensure_vxlan(name: &IfName, id: u32, local: IpAddr, bridge: &IfName) -> Result<Link, Error> {
     let request = tunnels::request_mesh(name, id, PORT, local);
     if let Some(old) = find(name).await? {
         if !old.is_kind("vxlan") {
@@ -283,8 +285,8 @@ async fn flood_to(name: &IfName, index: u32, peers: &BTreeSet<IpAddr>) -> Result
 }
 
 /// Returns the problem if the link to the other members cannot carry the largest packets of guests.
-fn too_narrow(spec: &BridgeSpec, local: IpAddr, links: &[Link]) -> Option<String> {
-    let link = holder(links, local)?;
+fn mtu_problem(spec: &BridgeSpec, local: IpAddr, links: &[Link]) -> Option<String> {
+    let link = link_with_address(links, local)?;
     let fits = link.mtu.saturating_sub(overhead(local));
     let bridge = &spec.name;
     let name = &link.name;
@@ -294,7 +296,7 @@ fn too_narrow(spec: &BridgeSpec, local: IpAddr, links: &[Link]) -> Option<String
 }
 
 /// Returns the problem if the host also routes addresses of the subnet elsewhere. `routes` is its routing table.
-fn clash(spec: &BridgeSpec, routes: &str) -> Option<String> {
+fn route_conflict(spec: &BridgeSpec, routes: &str) -> Option<String> {
     let bridge = &spec.name;
     let subnet = spec.ipv4?.trunc();
     let mut others = host_routes(routes).filter(|(link, _)| *link != bridge.as_str());
@@ -315,8 +317,8 @@ mod tests {
         let hex = |octets: [u8; 4]| format!("{:08X}", u32::from_ne_bytes(octets));
         let route =
             |link: &str, third| format!("{link} {} 0 1 0 0 0 {}\n", hex([10, 208, third, 0]), hex([255, 255, 255, 0]));
-        assert_eq!(clash(&spec, &(route("br0", 1) + &route("eth1", 64))), None);
-        let problem = clash(&spec, &route("eth1", 63)).unwrap();
+        assert_eq!(route_conflict(&spec, &(route("br0", 1) + &route("eth1", 64))), None);
+        let problem = route_conflict(&spec, &route("eth1", 63)).unwrap();
         assert!(problem.contains("10.208.63.0/24 on eth1") && problem.contains("set br0 ipv4.address="), "{problem}");
     }
 }

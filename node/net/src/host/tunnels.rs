@@ -1,7 +1,7 @@
 //! Tunnels that are ports of a bridge.
 //!
-//! Their names are written down before they are made, so that interfaces of others are left alone. One whose settings
-//! differ is made again: the kernel can change few of them.
+//! Their names are recorded before they are created, so that other programs' interfaces are left alone. A tunnel whose
+//! settings differ is recreated: the kernel can change few of them.
 
 use std::io;
 use std::net::IpAddr;
@@ -13,11 +13,11 @@ use crate::netlink::{self, Change, tunnels};
 use crate::state::State;
 use crate::{BridgeSpec, Error, IfName, Link};
 
-const MADE: &str = "tunnels";
+const TUNNELS_FILE: &str = "tunnels";
 
-/// Makes all tunnels that can be, and returns the first mistake.
+/// Creates as many tunnels as possible, and returns the first error.
 pub(super) async fn ensure(state: &State, bridge: &Link, spec: &BridgeSpec) -> Result<(), Error> {
-    let before = state.read(MADE)?.unwrap_or_default();
+    let before = state.read(TUNNELS_FILE)?.unwrap_or_default();
     if spec.tunnels.is_empty() && before.is_empty() {
         return Ok(());
     }
@@ -28,32 +28,32 @@ pub(super) async fn ensure(state: &State, bridge: &Link, spec: &BridgeSpec) -> R
         links.iter().find(|link| link.name == name.as_str()).is_none_or(|link| ours && is_tunnel(link))
     };
     let mut ports = Vec::new();
-    let mut done = Ok(());
-    // The hosts of a cluster have the same specification: those without the address are other ends, or uninvolved.
+    let mut result = Ok(());
+    // All hosts have the same specification. Skip tunnels whose local address is not on this host.
     for (name, tunnel) in spec.tunnels.iter().filter(|(_, tunnel)| tunnel.local.is_none_or(has)) {
         if is_free(name) {
             ports.push((name, tunnel))
         } else {
-            done = done.and(Err(refuse(spec, name, "cannot be created: another interface has its name")))
+            result = result.and(Err(refuse(spec, name, "cannot be created: another interface has its name")))
         }
     }
     let names: Vec<&str> = ports.iter().map(|(name, _)| name.as_str()).collect();
     release(state, &names).await?;
     if names.is_empty() {
-        state.forget(MADE)?
+        state.forget(TUNNELS_FILE)?
     } else {
-        state.write(MADE, &names.join("\n"))?
+        state.write(TUNNELS_FILE, &names.join("\n"))?
     }
-    for port in ports {
-        done = done.and(make(bridge, spec, port, &links).await);
+    for (name, tunnel) in ports {
+        result = result.and(ensure_tunnel(bridge, spec, name, tunnel, &links).await);
     }
-    done
+    result
 }
 
 /// Deletes the tunnels that are not in `kept`.
 pub(super) async fn release(state: &State, kept: &[&str]) -> Result<(), Error> {
-    let made = state.read(MADE)?.unwrap_or_default();
-    for name in made.lines().filter(|name| !kept.contains(name)).filter_map(|name| IfName::new(name).ok()) {
+    let recorded = state.read(TUNNELS_FILE)?.unwrap_or_default();
+    for name in recorded.lines().filter(|name| !kept.contains(name)).filter_map(|name| IfName::new(name).ok()) {
         if let Some(link) = find(&name).await?.filter(is_tunnel) {
             netlink::delete(link.index).await.map_err(failed(&name, "delete it"))?;
         }
@@ -69,14 +69,15 @@ fn refuse(spec: &BridgeSpec, name: &IfName, why: &str) -> Error {
     Error::Partial { bridge: spec.name.clone(), mistake: format!("tunnel {name} {why}") }
 }
 
-async fn make(
+async fn ensure_tunnel(
     bridge: &Link,
     spec: &BridgeSpec,
-    (name, tunnel): (&IfName, &Tunnel),
+    name: &IfName,
+    tunnel: &Tunnel,
     links: &[Link],
 ) -> Result<(), Error> {
     let refuse = |why: String| refuse(spec, name, &why);
-    let request = tunnels::request(name, tunnel, way_out(tunnel, links).await.map_err(refuse)?);
+    let request = tunnels::request(name, tunnel, underlay_interface(tunnel, links).await.map_err(refuse)?);
     let mut found = find(name).await?;
     if let Some(old) = &found
         && !tunnels::is_as_requested(old.index, &request).await.map_err(failed(name, "look it up"))?
@@ -101,8 +102,9 @@ async fn make(
     changed.map_err(|error| refuse(format!("cannot have an MTU of {mtu}, so lower the bridge's: {error}")))
 }
 
-/// The interface that packets leave by, if the kernel wants to know: it has no routes for groups.
-async fn way_out(tunnel: &Tunnel, links: &[Link]) -> Result<Option<u32>, String> {
+/// Returns the index of the interface that carries a VXLAN tunnel, if it is configured or the remote address is a
+/// multicast group, for which the kernel has no route.
+async fn underlay_interface(tunnel: &Tunnel, links: &[Link]) -> Result<Option<u32>, String> {
     let Protocol::Vxlan { interface, .. } = &tunnel.protocol else { return Ok(None) };
     if let Some(name) = interface {
         let index = links.iter().find(|link| link.name == name.as_str()).map(|link| link.index);

@@ -10,14 +10,14 @@ impl Host {
     /// Makes sure that there is an interface for a VLAN of `parent`, and that it is up. It stays until the host boots:
     /// guests may share it that this host no longer knows about.
     pub async fn ensure_vlan(&self, name: &IfName, parent: &IfName, vlan: u16) -> Result<(), Error> {
-        let _one = self.changes.lock().await;
+        let _lock = self.changes.lock().await;
         let missing = |name: &IfName| Error::NotFound { name: name.clone() };
         if find(name).await?.is_none() {
             let parent = find(parent).await?.ok_or_else(|| missing(parent))?.index;
             netlink::create_vlan(name, parent, vlan).await.map_err(failed(name, "create it"))?;
         }
-        // Each time: an earlier attempt may have ended after it had created the interface.
-        sysctl::answer_for_others(name);
+        // Set on every call: an earlier attempt may have been interrupted after it created the interface.
+        sysctl::enable_proxy_ndp(name);
         let link = find(name).await?.ok_or_else(|| missing(name))?;
         bring_up(name, &link).await
     }
@@ -25,7 +25,7 @@ impl Host {
     /// Attaches an existing interface to a bridge, as a new port in these VLANs, and brings it up. After an error it is
     /// on no bridge.
     pub async fn attach_with_vlans(&self, bridge: &IfName, port: &IfName, vlans: &Vlans) -> Result<(), Error> {
-        let _one = self.changes.lock().await;
+        let _lock = self.changes.lock().await;
         let missing = |name: &IfName| Error::NotFound { name: name.clone() };
         let master = find(bridge).await?.ok_or_else(|| missing(bridge))?.index;
         let index = find(port).await?.ok_or_else(|| missing(port))?.index;
@@ -33,7 +33,7 @@ impl Host {
             let mistake = format!("it has no VLAN filtering, so {port} cannot use VLANs on it");
             return Err(Error::Invalid { bridge: bridge.clone(), mistake });
         }
-        // Down until it has its VLANs: the bridge first puts it into the default one.
+        // The port stays down until it has its VLANs, because the bridge first puts it into the default VLAN.
         netlink::bring_down(index).await.map_err(failed(port, "bring it down"))?;
         let attach = async {
             netlink::change(index, Change { master: Some(master), ..Change::default() }).await?;

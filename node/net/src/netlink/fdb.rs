@@ -10,7 +10,7 @@ use netlink_packet_route::neighbour::{
 use netlink_packet_route::{AddressFamily, RouteNetlinkMessage};
 use rtnetlink::packet_core::{NLM_F_ACK, NLM_F_APPEND, NLM_F_CREATE, NLM_F_REQUEST, NetlinkMessage, NetlinkPayload};
 
-use super::{dump, with};
+use super::{dump, with_socket};
 use crate::HwAddr;
 
 /// Stands for all frames that have no entry: broadcasts, and those for unknown addresses.
@@ -33,7 +33,7 @@ pub(crate) async fn entries(index: u32) -> io::Result<Vec<Entry>> {
 pub(crate) async fn append(index: u32, entry: Entry) -> io::Result<()> {
     let mut request = NetlinkMessage::from(RouteNetlinkMessage::NewNeighbour(message(index, entry)));
     request.header.flags = NLM_F_REQUEST | NLM_F_ACK | NLM_F_CREATE | NLM_F_APPEND;
-    with(async |handle| {
+    with_socket(async |handle| {
         let mut replies = std::pin::pin!(handle.request(request)?);
         while let Some(reply) = replies.try_next().await? {
             if let NetlinkPayload::Error(error) = reply.payload {
@@ -47,7 +47,7 @@ pub(crate) async fn append(index: u32, entry: Entry) -> io::Result<()> {
 
 /// Removes an entry; succeeds if it does not exist.
 pub(crate) async fn remove(index: u32, entry: Entry) -> io::Result<()> {
-    match with(async |handle| handle.neighbour().del(message(index, entry)).execute().await).await {
+    match with_socket(async |handle| handle.neighbour().del(message(index, entry)).execute().await).await {
         Err(error) if error.raw_os_error() == Some(nix::libc::ENOENT) => Ok(()),
         other => other,
     }

@@ -7,7 +7,7 @@ use netlink_packet_route::AddressFamily;
 use netlink_packet_route::rule::{RuleAttribute, RuleMessage};
 use rtnetlink::{RouteMessageBuilder, RuleMessageBuilder};
 
-use super::{dump, with};
+use super::{dump, with_socket};
 
 /// After the local table, and before the rules of VPN programs.
 const PRIORITY: u32 = 84;
@@ -39,7 +39,7 @@ pub(crate) async fn add_routes(index: u32, routes: &[MarkedRoute]) -> io::Result
     for route in routes {
         let message = RouteMessageBuilder::<IpAddr>::new_static().gateway(route.gateway).output_interface(index);
         let message = message.table_id(route.mark).build();
-        with(async |handle| handle.route().replace(message).execute().await).await?;
+        with_socket(async |handle| handle.route().replace(message).execute().await).await?;
     }
     Ok(())
 }
@@ -50,12 +50,12 @@ pub(crate) async fn ensure_rules(routes: &[MarkedRoute], is_ours: fn(u32) -> boo
     present.retain(|rule| mark(rule).is_some_and(is_ours));
     for route in routes {
         if !present.iter().any(|rule| route.is_rule(rule)) {
-            with(async |handle| handle.rule().add(route.rule()).execute().await).await?;
+            with_socket(async |handle| handle.rule().add(route.rule()).execute().await).await?;
         }
     }
     for rule in present {
         if !routes.iter().any(|route| route.is_rule(&rule)) {
-            with(async |handle| handle.rule().del(rule).execute().await).await?;
+            with_socket(async |handle| handle.rule().del(rule).execute().await).await?;
         }
     }
     Ok(())

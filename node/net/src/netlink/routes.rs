@@ -10,7 +10,7 @@ use netlink_packet_route::route::{
 };
 use rtnetlink::RouteMessageBuilder;
 
-use super::{dump, with};
+use super::{dump, with_socket};
 
 /// The subnets that are routed to the link. Lists all routes of the host.
 pub(crate) async fn routes(index: u32) -> io::Result<Vec<IpNet>> {
@@ -25,15 +25,15 @@ async fn all_routes(family: AddressFamily) -> io::Result<Vec<RouteMessage>> {
     dump(|handle| handle.route().dump().match_family(family).execute()).await
 }
 
-/// The link that packets to everywhere else leave by.
+/// Returns the index of the link of the preferred default route.
 pub(crate) async fn default_link(v4: bool) -> io::Result<Option<u32>> {
     let family = if v4 { AddressFamily::Inet } else { AddressFamily::Inet6 };
     let messages = all_routes(family).await?;
-    Ok(messages.iter().filter_map(way_out).min().map(|(_, index)| index))
+    Ok(messages.iter().filter_map(default_route_metric_and_link).min().map(|(_, index)| index))
 }
 
 /// The metric and the link of a default route. The kernel prefers the lowest metric; a route without one has 0.
-fn way_out(message: &RouteMessage) -> Option<(u32, u32)> {
+fn default_route_metric_and_link(message: &RouteMessage) -> Option<(u32, u32)> {
     let header = &message.header;
     let is_main = header.table == RouteHeader::RT_TABLE_MAIN && header.kind == RouteType::Unicast;
     if !is_main || header.destination_prefix_length > 0 {
@@ -52,12 +52,12 @@ fn way_out(message: &RouteMessage) -> Option<(u32, u32)> {
 }
 
 pub(crate) async fn add_route(index: u32, net: IpNet) -> io::Result<()> {
-    with(async |handle| handle.route().add(message(index, net)).execute().await).await
+    with_socket(async |handle| handle.route().add(message(index, net)).execute().await).await
 }
 
 /// Removes a route; succeeds if it does not exist.
 pub(crate) async fn remove_route(index: u32, net: IpNet) -> io::Result<()> {
-    match with(async |handle| handle.route().del(message(index, net)).execute().await).await {
+    match with_socket(async |handle| handle.route().del(message(index, net)).execute().await).await {
         Err(error) if error.raw_os_error() == Some(nix::libc::ESRCH) => Ok(()),
         other => other,
     }

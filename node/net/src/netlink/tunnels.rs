@@ -8,11 +8,11 @@ use futures_util::TryStreamExt;
 use netlink_packet_route::link::{InfoData, InfoVxlan, LinkAttribute, LinkInfo, LinkMessage};
 use rtnetlink::{LinkGre, LinkGre6, LinkVxlan};
 
-use super::with;
+use super::with_socket;
 use crate::IfName;
 
 /// How often packets of a tunnel over IPv6 may be further encapsulated in transit, as `ip link` sets it (RFC 2473).
-const ENCAPSULATIONS: u8 = 4;
+const ENCAPSULATION_LIMIT: u8 = 4;
 
 /// The request for a tunnel. Packets leave by the interface `link`, or as the host routes them.
 pub(crate) fn request(name: &IfName, tunnel: &Tunnel, link: Option<u32>) -> LinkMessage {
@@ -31,7 +31,7 @@ pub(crate) fn request(name: &IfName, tunnel: &Tunnel, link: Option<u32>) -> Link
         (Protocol::Gre, IpAddr::V6(remote)) => {
             let local = local6.unwrap_or(Ipv6Addr::UNSPECIFIED);
             let request = LinkGre6::new_gretap6(name).local(local).remote(*remote).ttl(*ttl);
-            request.encap_limit(ENCAPSULATIONS).build()
+            request.encap_limit(ENCAPSULATION_LIMIT).build()
         }
         (Protocol::Vxlan { id, port, interface: _ }, remote) => {
             let mut request = LinkVxlan::new(name, *id).port(*port).ttl(*ttl);
@@ -63,12 +63,12 @@ pub(crate) fn request_mesh(name: &IfName, id: u32, port: u16, local: IpAddr) -> 
 }
 
 pub(crate) async fn create(request: LinkMessage) -> io::Result<()> {
-    with(async |handle| handle.link().add(request).execute().await).await
+    with_socket(async |handle| handle.link().add(request).execute().await).await
 }
 
 /// Whether a link is what the request would create.
 pub(crate) async fn is_as_requested(index: u32, request: &LinkMessage) -> io::Result<bool> {
-    with(async |handle| {
+    with_socket(async |handle| {
         let get = handle.link().dump().match_ifindex(index);
         let found = std::pin::pin!(get.execute()).try_next().await?;
         Ok(found.is_some_and(|found| has_settings(&found, request)))

@@ -7,14 +7,14 @@ use futures_util::TryStreamExt;
 use netlink_packet_route::link::{BridgeVlanInfoFlags, InfoBridge, InfoData, LinkAttribute, LinkInfo};
 use rtnetlink::{LinkBridgeVlan, LinkUnspec};
 
-use super::with;
+use super::with_socket;
 
 /// The highest number that a VLAN can have.
-const LAST: u16 = 4094;
+const MAX_VLAN_ID: u16 = 4094;
 
 /// Whether a bridge filters VLANs.
 pub(crate) async fn filters_vlans(bridge: u32) -> io::Result<bool> {
-    with(async |handle| {
+    with_socket(async |handle| {
         let get = handle.link().dump().match_ifindex(bridge);
         let found = std::pin::pin!(get.execute()).try_next().await?;
         Ok(found.is_some_and(|message| message.attributes.iter().any(filters)))
@@ -30,26 +30,25 @@ fn filters(attribute: &LinkAttribute) -> bool {
     matches!(attribute, LinkAttribute::LinkInfo(infos) if infos.iter().any(filters))
 }
 
-/// Puts a new port of a bridge into its VLANs. Without one for packets that have no tag, it stays in the bridge's
-/// default VLAN.
+/// Puts a new port of a bridge into its VLANs. Without an untagged VLAN, the port stays in the bridge's default VLAN.
 pub(crate) async fn set_vlans(port: u32, vlans: &Vlans) -> io::Result<()> {
     let mut message = LinkBridgeVlan::new(port);
     if let Some(vlan) = vlans.untagged {
         let first = LinkBridgeVlan::new(port);
         let plain = BridgeVlanInfoFlags::empty();
-        let all = first.vlan_range_start(1, plain).vlan_range_end(LAST, plain).build();
-        with(async |handle| handle.link().del(all).execute().await).await?;
+        let all = first.vlan_range_start(1, plain).vlan_range_end(MAX_VLAN_ID, plain).build();
+        with_socket(async |handle| handle.link().del(all).execute().await).await?;
         message = message.vlan(vlan, BridgeVlanInfoFlags::Pvid | BridgeVlanInfoFlags::Untagged);
     }
     for vlan in &vlans.tagged {
         message = message.vlan(*vlan, BridgeVlanInfoFlags::empty());
     }
     let message = message.build();
-    with(async |handle| handle.link().set(message).execute().await).await
+    with_socket(async |handle| handle.link().set(message).execute().await).await
 }
 
 /// Brings a link down.
 pub(crate) async fn bring_down(index: u32) -> io::Result<()> {
     let message = LinkUnspec::new_with_ifindex(index).down().build();
-    with(async |handle| handle.link().change(message).execute().await).await
+    with_socket(async |handle| handle.link().change(message).execute().await).await
 }

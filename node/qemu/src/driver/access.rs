@@ -16,15 +16,15 @@ use basalt_vm::console;
 use super::{Host, QemuDriver};
 use crate::vsock;
 
-/// How long QEMU may take to say whether its guest is paused. Listing instances waits for it.
+/// Time limit for QEMU to report whether its guest is paused. Listing instances waits for it.
 const STATE_TIMEOUT: Duration = Duration::from_secs(5);
 
 impl Host {
     /// Client of a guest's agent, which may not be running.
     ///
-    /// [`Error::NoAgent`] while another task looks for contact with it.
+    /// Fails with [`Error::NoAgent`] while `contact` is still waiting for the guest agent.
     pub(super) fn agent(&self, id: InstanceId) -> Result<Agent, Error> {
-        if self.sought.contains(id) {
+        if self.pending_contacts.contains(id) {
             return Err(Error::NoAgent { id });
         }
         let record = self.vm_record(id)?;
@@ -59,8 +59,9 @@ impl QemuDriver {
         self.host.agent(id)
     }
 
-    /// The same for a request of a user, which waits for the agent of a guest that has just resumed.
-    pub(super) async fn returned_agent(&self, id: InstanceId) -> Result<Agent, Error> {
+    /// Like [`Self::agent`], but first waits for the agent of a guest that has just resumed. Used for requests of
+    /// users.
+    pub(super) async fn agent_after_resume(&self, id: InstanceId) -> Result<Agent, Error> {
         let call = || async move {
             let _call = self.host.calls.begin(id).await;
             self.agent(id).await?.server().await.map(drop).map_err(|error| error.into_driver_error(id))
@@ -69,7 +70,7 @@ impl QemuDriver {
         self.agent(id).await
     }
 
-    /// What the agent in a guest reports. Without an answer from it, its interfaces as the host sees them.
+    /// Returns the interfaces that the guest agent reports, or those that the host sees if the agent does not respond.
     pub(super) async fn reported_links(&self, id: InstanceId) -> Result<Links, Error> {
         self.running(id).await?;
         let as_seen = || Links::Reported { links: self.host_links(id), processes: 0, measured: None };
@@ -91,7 +92,7 @@ impl QemuDriver {
 #[async_trait]
 impl GuestFiles for QemuDriver {
     async fn sftp(&self, id: InstanceId) -> Result<Box<dyn ByteStream>, Error> {
-        self.returned_agent(id).await?.files().await.map_err(|error| error.into_driver_error(id))
+        self.agent_after_resume(id).await?.files().await.map_err(|error| error.into_driver_error(id))
     }
 
     async fn quiesce(&self, id: InstanceId) -> Option<Box<dyn Quiesced>> {
@@ -107,7 +108,7 @@ impl GuestFiles for QemuDriver {
 #[async_trait]
 impl GuestAccess for QemuDriver {
     async fn exec(&self, id: InstanceId, request: ExecRequest) -> Result<(GuestIo, Box<dyn GuestProcess>), Error> {
-        self.returned_agent(id).await?.exec(request).await.map_err(|error| error.into_driver_error(id))
+        self.agent_after_resume(id).await?.exec(request).await.map_err(|error| error.into_driver_error(id))
     }
 
     async fn console(&self, id: InstanceId) -> Result<(GuestIo, Box<dyn GuestProcess>), Error> {

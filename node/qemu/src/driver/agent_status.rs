@@ -1,7 +1,8 @@
-//! What the agent in a guest writes to its serial port: `STARTED`, once it has written its files and every few seconds after that.
+//! Detects that the guest agent runs: it writes `STARTED` to its serial port after writing its files, and every few
+//! seconds after that.
 //!
-//! QEMU hands that out only once, and both the search for contact and a reboot ask for it. So the file `agent-began` remembers
-//! that there was something, until the guest reboots.
+//! Reading QEMU's ring buffer consumes the text, but both `contact` and the handling of a reboot need it. So the file
+//! `agent-began` records that the agent has written, until the guest reboots.
 
 use basalt_driver::host::record::Directory;
 use basalt_runtime::fs;
@@ -17,7 +18,7 @@ pub(super) async fn has_written(directory: &Directory) -> Result<bool, QmpError>
     let mut has_written = false;
     for device in ["incus", "lxd"] {
         if !qmp.run(&RingbufRead { device, size: 16 }).await?.is_empty() {
-            // While the connection is open: the next reader then finds either the text or the file.
+            // Write the file while holding the QMP connection, so the next reader finds either the text or the file.
             if let Err(error) = directory.write_if_changed(FILE, "") {
                 tracing::warn!(%error, directory = %directory.path().display(), "cannot record that the guest's agent has started");
             }
@@ -27,7 +28,7 @@ pub(super) async fn has_written(directory: &Directory) -> Result<bool, QmpError>
     Ok(has_written)
 }
 
-/// Forgets about the agent, as the guest boots again. Returns whether it had begun its work; if that is unknown, it counts as so.
+/// Resets the status at a reboot of the guest. Returns whether the agent had started, or true if that is unknown.
 pub(super) async fn end(directory: &Directory) -> bool {
     let has_written = has_written(directory).await.unwrap_or(true);
     let was_recorded = fs::remove_file(directory.file(FILE)).is_ok();

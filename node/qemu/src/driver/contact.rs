@@ -1,8 +1,8 @@
-//! Contact with the agent of a guest whose vsock(7) is provided by a program.
+//! Establishes contact with the agent of a guest whose vsock(7) is provided by the helper program vhost-device-vsock.
 //!
-//! vhost-device-vsock stops serving its guest, without a word, if somebody connects while the guest's driver begins to use the
-//! device, or while the VM is paused. All later connections wait for nothing. So one task for each VM connects first,
-//! and everybody else only once the agent listens. To a new device, that task connects when the agent writes to its serial port:
+//! The helper silently stops serving its guest if a connection arrives while the guest's driver initializes the device,
+//! or while the VM is paused. All later connections then hang. So one task per VM connects first, and other tasks only
+//! once the agent listens. On a new device, that task waits until the agent writes to its serial port:
 //!
 //! ```text
 //!   waits for the agent --> connects --+-- accepted ---> the others may connect. Looks again from time to time
@@ -29,18 +29,18 @@ use crate::vsock::{self, Backend, Vsock};
 
 /// How long a guest may take to answer. It may be short of CPU time.
 const TIMEOUT: Duration = Duration::from_secs(15);
-/// Delay between two looks at a guest that has just begun to boot, and how long that takes.
-const BOOTING: Duration = Duration::from_millis(500);
-const BOOTING_FOR: Duration = Duration::from_secs(300);
-/// The same for a guest that was in contact, or has no agent.
-const PERIOD: Duration = Duration::from_secs(10);
+/// Interval between probes of a booting guest, and the time for which a guest counts as booting.
+const BOOT_PROBE_INTERVAL: Duration = Duration::from_millis(500);
+const BOOT_DURATION: Duration = Duration::from_secs(300);
+/// Interval between probes of a guest that is in contact, or has no agent.
+const PROBE_INTERVAL: Duration = Duration::from_secs(10);
 /// Shortest and longest delay between attempts to replace a device: a guest may boot slowly before it releases the old one.
-const RETRY: Duration = Duration::from_secs(1);
-const MAX_RETRY: Duration = Duration::from_secs(5);
-/// After so many attempts without a socket to connect to, the program has ended. It makes a new one for each device.
-const ATTEMPTS: u32 = 4;
-/// A guest has missed its device if no driver uses it while the agent writes so often. Agents write every 5 s.
-const MISSED_AFTER: u32 = 3;
+const RETRY_INTERVAL: Duration = Duration::from_secs(1);
+const MAX_RETRY_INTERVAL: Duration = Duration::from_secs(5);
+/// Number of attempts that find no socket, after which the helper is restarted. It creates a socket for each device.
+const ATTEMPTS_BEFORE_RESTART: u32 = 4;
+/// Number of writes by the agent after which an unused device counts as missed by the guest. Agents write every 5 s.
+const MISSED_AFTER_WRITES: u32 = 3;
 
 /// What is known of a guest's vsock device.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -49,28 +49,28 @@ pub(super) enum Device {
     New,
     /// The driver has answered, so connecting does no harm.
     InUse,
-    /// The guest may have rebooted, or may have none.
+    /// The guest may have rebooted, or may have no vsock device.
     Unknown,
     /// It was reset, or does not answer.
     Dead,
 }
 
-/// Guests with whose agents a task looks for contact. Nobody else may connect to them.
+/// Guests whose agents a task is trying to reach. No other task may connect to them.
 #[derive(Debug, Default)]
-pub(super) struct Sought(Mutex<BTreeMap<InstanceId, Weak<()>>>);
+pub(super) struct PendingContacts(Mutex<BTreeMap<InstanceId, Weak<()>>>);
 
-impl Sought {
-    /// Adds a guest, until what is returned is dropped.
+impl PendingContacts {
+    /// Adds a guest until the returned guard is dropped.
     fn add(&self, id: InstanceId) -> Arc<()> {
-        let held = Arc::new(());
+        let guard = Arc::new(());
         let mut guests = self.lock();
-        guests.retain(|_, held| held.strong_count() > 0);
-        guests.insert(id, Arc::downgrade(&held));
-        held
+        guests.retain(|_, guard| guard.strong_count() > 0);
+        guests.insert(id, Arc::downgrade(&guard));
+        guard
     }
 
     pub(super) fn contains(&self, id: InstanceId) -> bool {
-        self.lock().get(&id).is_some_and(|held| held.strong_count() > 0)
+        self.lock().get(&id).is_some_and(|guard| guard.strong_count() > 0)
     }
 
     fn lock(&self) -> MutexGuard<'_, BTreeMap<InstanceId, Weak<()>>> {
@@ -78,45 +78,46 @@ impl Sought {
     }
 }
 
-/// Waits until the guest's agent listens. Where the kernel provides vsock, waits only while a guest that is not new is
-/// paused.
+/// Waits until the guest's agent listens. With the kernel's vsock, only waits for a guest with an `Unknown` device to
+/// be unpaused.
 pub(super) async fn find(host: &Host, id: InstanceId, device: Device) {
     if device == Device::Unknown {
-        until_runs(host, id).await;
+        wait_until_running(host, id).await;
     }
     if vsock::has_program(host.directory(id).path()) {
-        seek(host, id, device, TIMEOUT).await;
+        establish_contact(host, id, device, TIMEOUT).await;
     }
 }
 
-/// Finds contact again whenever it is lost.
+/// Probes the agent periodically, and restores contact whenever it is lost.
 pub(super) async fn keep(host: &Host, id: InstanceId) {
     let directory = host.directory(id);
     while vsock::has_program(directory.path()) {
-        tokio::time::sleep(PERIOD).await;
+        tokio::time::sleep(PROBE_INTERVAL).await;
         if probe(host, id, TIMEOUT).await == Some(Port::Silent) {
-            seek(host, id, Device::Dead, TIMEOUT).await;
+            establish_contact(host, id, Device::Dead, TIMEOUT).await;
         }
     }
 }
 
-async fn seek(host: &Host, id: InstanceId, mut device: Device, time_limit: Duration) {
+async fn establish_contact(host: &Host, id: InstanceId, mut device: Device, time_limit: Duration) {
     let begun = Instant::now();
-    let mut held = None;
+    let mut guard = None;
     let mut writes = 0;
-    let mut missed_after = MISSED_AFTER;
+    let mut missed_after = MISSED_AFTER_WRITES;
     loop {
         if device != Device::Unknown {
-            held.get_or_insert_with(|| host.sought.add(id));
+            guard.get_or_insert_with(|| host.pending_contacts.add(id));
         }
         if device == Device::Dead {
             replace(host, id).await;
-            // What the agent has written so far says nothing about the driver of this device.
+            // Discard the agent's earlier output, which says nothing about the driver of the new device.
             let _ = agent_status::has_written(&host.directory(id)).await;
             writes = 0;
         }
         match device {
-            // An agent that never writes is found, too, by attempts that are too rare to be likely to do harm.
+            // After the time limit, probe anyway, to find agents that never write. So few probes are unlikely to do
+            // harm.
             Device::New | Device::Dead => writes += u32::from(agent_writes(host, id, begun, 2 * time_limit).await),
             Device::InUse => tokio::time::sleep(delay(begun)).await,
             Device::Unknown => {}
@@ -124,13 +125,13 @@ async fn seek(host: &Host, id: InstanceId, mut device: Device, time_limit: Durat
         let port = loop {
             match probe(host, id, time_limit).await {
                 Some(port) => break port,
-                None => tokio::time::sleep(RETRY).await,
+                None => tokio::time::sleep(RETRY_INTERVAL).await,
             }
         };
         device = match port {
             Port::Open => return,
             Port::Closed => Device::InUse,
-            // After a migration or with saved memory, it has no device.
+            // A guest has no vsock device after a migration, or after resuming from saved memory.
             Port::NoDriver if device == Device::Unknown => Device::Dead,
             Port::NoDriver if writes < missed_after => Device::New,
             Port::NoDriver => {
@@ -147,9 +148,9 @@ async fn seek(host: &Host, id: InstanceId, mut device: Device, time_limit: Durat
     }
 }
 
-/// Delay between two looks at a guest, if the search for contact has `begun` then.
+/// Returns the interval between probes, for a search that started at `begun`.
 fn delay(begun: Instant) -> Duration {
-    if begun.elapsed() < BOOTING_FOR { BOOTING } else { PERIOD }
+    if begun.elapsed() < BOOT_DURATION { BOOT_PROBE_INTERVAL } else { PROBE_INTERVAL }
 }
 
 /// Waits until the agent writes to its serial port, for at most `limit`. Returns whether it has.
@@ -174,9 +175,9 @@ async fn probe(host: &Host, id: InstanceId, time_limit: Duration) -> Option<Port
     }
 }
 
-async fn until_runs(host: &Host, id: InstanceId) {
+async fn wait_until_running(host: &Host, id: InstanceId) {
     while !runs(host, id).await {
-        tokio::time::sleep(RETRY).await;
+        tokio::time::sleep(RETRY_INTERVAL).await;
     }
 }
 
@@ -191,12 +192,12 @@ async fn runs(host: &Host, id: InstanceId) -> bool {
 
 /// Gives the guest another vsock device, as soon as it releases the old one.
 async fn replace(host: &Host, id: InstanceId) {
-    let mut backoff = Backoff::new(RETRY, MAX_RETRY);
+    let mut backoff = Backoff::new(RETRY_INTERVAL, MAX_RETRY_INTERVAL);
     let mut unserved = 0;
     while let Err(error) = try_to_replace(host, id).await {
         tracing::trace!(instance = %id, error = chain(&error), "the guest has not released its vsock device yet");
         unserved = if error.is_unserved() { unserved + 1 } else { 0 };
-        if unserved == ATTEMPTS {
+        if unserved == ATTEMPTS_BEFORE_RESTART {
             unserved = 0;
             if let Err(error) = start_program(host, id).await {
                 tracing::warn!(instance = %id, error = chain(&*error), "cannot restart the guest's vsock helper");
@@ -209,7 +210,7 @@ async fn replace(host: &Host, id: InstanceId) {
 
 async fn try_to_replace(host: &Host, id: InstanceId) -> Result<(), QmpError> {
     let mut qmp = Qmp::connect(&host.directory(id).file("qmp.sock"), CONNECT_TIMEOUT).await?;
-    // QEMU refuses each of these if it was already done, and the next one until it is.
+    // QEMU refuses a step that is already done, and refuses the next step until the previous one is complete.
     for refused in
         [qmp.run(&DeviceDel { id: "vsock".to_owned() }).await, qmp.run(&ChardevRemove { id: "vsock".to_owned() }).await]
     {
@@ -225,7 +226,7 @@ async fn try_to_replace(host: &Host, id: InstanceId) -> Result<(), QmpError> {
     qmp.run(&DeviceAdd { device }).await.map(drop)
 }
 
-/// Starts the program once more: it ends when its device is taken out after it has failed.
+/// Restarts the vsock helper, which exits when its device is unplugged after a failure.
 async fn start_program(host: &Host, id: InstanceId) -> Result<(), BoxError> {
     let Vsock::Program(program) = Vsock::of_host() else { return Ok(()) };
     let directory = host.directory(id);

@@ -35,7 +35,7 @@ impl QemuDriver {
         Expander { runner: &*self.host.runner, qemu, accelerator: "kvm" }
     }
 
-    /// What VMs can have of the host's processor. `None` if they are emulated.
+    /// Returns the host's CPU as it is available to VMs; `None` if VMs are emulated.
     pub(super) async fn cpu(&self) -> Result<Option<Arc<HostCpu>>, Error> {
         let (Accelerator::Kvm, Some(qemu)) = (self.accelerator().await, probe::qemu()) else { return Ok(None) };
         let installed = [qemu.as_path(), Path::new("/dev/kvm")].map(|path| fs::metadata(path).ok()?.modified().ok());
@@ -47,8 +47,8 @@ impl QemuDriver {
         Ok(known.as_ref().map(|(_, cpu)| Arc::clone(cpu)))
     }
 
-    /// Returns the processor to record for a VM that boots and had one `before`, and the CPU that it gets. There is no
-    /// such CPU if the VM is emulated, or `raw.qemu` chooses one.
+    /// Returns the processor to record for a booting VM, whose last recorded one is `before`, and its CPU model. There
+    /// is no CPU model if the VM is emulated, or if `raw.qemu` chooses one.
     pub(super) async fn cpu_at_boot(
         &self,
         guest: &GuestSpec,
@@ -70,7 +70,7 @@ impl QemuDriver {
         let mut defined = None;
         if baseline.model.is_some() || !baseline.flags.is_empty() {
             // QEMU's named models have no nested virtualization.
-            let nesting = host.nesting().filter(|_| vm.nested).map(|name| (name.to_owned(), true));
+            let nesting = if vm.nested { host.nesting().map(|name| (name.to_owned(), true)) } else { None };
             let flags: Features = nesting.into_iter().chain(baseline.flags.clone()).collect();
             let model = baseline.model.as_deref().unwrap_or(HOST);
             defined = Some(self.expander(&qemu).features(model, &flags).await.map_err(refuse)?);
@@ -80,7 +80,7 @@ impl QemuDriver {
         Ok((Some(own), Some(cpu)))
     }
 
-    /// Options that change the host's processor into a VM's `own`, with its `cpu` if that is known.
+    /// Returns the `-cpu` options that turn the host's processor into the VM's `own`, using its `cpu` model if known.
     pub(super) async fn cpu_options(&self, own: Option<&Processor>, cpu: Option<&CpuModel>) -> Result<String, Error> {
         Ok(match (self.cpu().await?, own, cpu) {
             (Some(host), Some(own), Some(cpu)) => host.options(own, cpu),

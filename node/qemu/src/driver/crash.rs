@@ -1,7 +1,7 @@
-//! Guests whose system has crashed.
+//! Records crashes of the guest operating system.
 //!
-//! The file `crash` says why the system of a running guest has crashed, until it reboots. Whether it does that by itself is up to
-//! it: QEMU neither pauses nor ends the VM.
+//! The file `crash` holds the reason from the crash until the guest reboots. The guest decides whether to reboot: QEMU
+//! neither pauses nor stops the VM.
 
 use std::io;
 
@@ -12,17 +12,17 @@ use basalt_vm::console::with_last_words;
 
 const FILE: &str = "crash";
 
-/// Writes down that the system of a guest has crashed.
+/// Records that the guest operating system has crashed.
 pub(super) fn begin(directory: &Directory) -> io::Result<()> {
     fs::write(directory.file(FILE), with_last_words(directory, format!("{CRASHED} (panic)")))
 }
 
-/// Why the system of a running guest is down.
+/// Returns the reason for the recorded crash, if there is one.
 pub(super) fn reported(directory: &Directory) -> Option<String> {
     fs::read_to_string(directory.file(FILE)).ok().filter(|text| !text.is_empty())
 }
 
-/// Forgets about a crash, as the guest boots again. Returns whether there was one.
+/// Removes the crash record at a reboot of the guest. Returns whether there was one.
 pub(super) fn end(directory: &Directory) -> io::Result<bool> {
     let found = fs::exists(directory.file(FILE));
     ignore_missing(fs::remove_file(directory.file(FILE)))?;

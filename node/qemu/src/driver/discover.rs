@@ -51,9 +51,8 @@ impl QemuDriver {
         self.watcher.watch(WatchTarget { id, process: last.monitor.unwrap_or(process), init: Some(process) });
     }
 
-    /// Finds out how a start that a crash interrupted ended: a VM that was already running is adopted, any other
-    /// is removed, as if nothing had happened. A QEMU that does not answer counts as running until it does, so that it
-    /// can be killed.
+    /// Resolves a start that a crash of the agent interrupted: a VM that was already running is adopted, any other is
+    /// removed. A QEMU that does not respond counts as running, so that it can be killed.
     async fn resolve_start(&self, id: InstanceId, run: Option<Run>) -> Result<Run, Error> {
         let directory = self.directory(id);
         let Run { last, starting } = run.unwrap_or_default();
@@ -65,7 +64,7 @@ impl QemuDriver {
             let asked =
                 async { Qmp::connect(&directory.file("qmp.sock"), START_TIMEOUT).await?.run(&QueryStatus {}).await };
             match asked.await {
-                // Nor has one whose memory was in transit: this agent cannot receive the rest.
+                // A VM that was receiving its memory has not run either, and this agent cannot receive the rest.
                 Ok(status) if matches!(status.status, RunState::Prelaunch | RunState::Inmigrate) => {
                     self.clean_up(id).await?;
                 }

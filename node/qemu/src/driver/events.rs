@@ -2,14 +2,14 @@
 //!
 //! ```text
 //!   STOP, RESUME    the agent inspects the instance again: QEMU pauses a VM whose disk is full
-//!   GUEST_PANICKED  its system has crashed: the agent tells that until it reboots
+//!   GUEST_PANICKED  the guest's system has crashed: the agent reports that until the guest reboots
 //!   RESET           the guest reboots: its agent must not take the files of this start for new ones, and the
 //!                   program that carries its vsock needs a new device. Its kernel must be asked to use all memory
 //!   DEVICE_TRAY_MOVED    the guest has ejected a CD: it must not find it again when it reboots, as after an installation
 //!   MIGRATION, MIGRATION_PASS    a live migration queries its state again
 //! ```
-//! **Failure.** A reboot that is missed costs the guest one more, if its image has files for cloud-init. Whether its
-//! vsock device still works is found out by connecting: see `contact`.
+//! **Failure.** After a missed reboot, a guest whose image has cloud-init files reboots once more. Whether its vsock
+//! device still works is detected by connecting: see `contact`.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -30,13 +30,13 @@ use crate::hardware::Plugged;
 use crate::qmp::{BlockInfo, BlockdevRemoveMedium, Qmp, QmpError, QueryBlock};
 
 /// Delay between attempts to connect.
-const RETRY: Duration = Duration::from_secs(1);
+const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
-/// From when on a VM's events are received.
+/// The point in a VM's life at which listening for its events begins.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum EventsSince {
     Start,
-    /// The guest may have rebooted before.
+    /// The VM is already running, and may have rebooted unnoticed.
     Now,
     /// The guest resumes from memory that was saved long ago.
     Save,
@@ -55,13 +55,13 @@ impl Listeners {
         Listeners { host, wakeups, tasks: Mutex::default() }
     }
 
-    /// Makes sure that the guest has a vsock device that works, and listens again.
-    pub(super) fn look_after(&self, id: InstanceId, process: Process) {
+    /// Restarts the listener, which checks the guest's vsock device and replaces it if necessary.
+    pub(super) fn restart(&self, id: InstanceId, process: Process) {
         self.leave(id);
         self.listen(id, process, EventsSince::Now);
     }
 
-    /// Stops listening, so that nobody plugs in a vsock device.
+    /// Stops the listener, so that no vsock device is plugged in.
     pub(super) fn leave(&self, id: InstanceId) {
         self.tasks.lock().unwrap_or_else(PoisonError::into_inner).remove(&id);
     }
@@ -91,7 +91,7 @@ async fn listen(
         if let Err(error) = receive(host, wakeups, id, &mut since).await {
             tracing::debug!(instance = %id, error = chain(&error), "lost the QEMU event connection");
         }
-        tokio::time::sleep(RETRY).await;
+        tokio::time::sleep(RETRY_INTERVAL).await;
     }
 }
 
@@ -108,12 +108,12 @@ async fn receive(
     }
     let device = if begin == EventsSince::Start { Device::New } else { Device::Unknown };
     // The task ends when this is dropped, as when the guest reboots once more.
-    let mut _care = care(host, id, device, begin == EventsSince::Save);
+    let mut _agent_task = spawn_agent_task(host, id, device, begin == EventsSince::Save);
     loop {
         match events.event().await?.as_str() {
             // Without a receiver, no one needs the event.
             "STOP" | "RESUME" => drop(wakeups.send(Event { id }).await),
-            // A guest can say so again and again.
+            // A guest can report a panic repeatedly. Only the first report is recorded.
             "GUEST_PANICKED" if crash::reported(&host.directory(id)).is_none() => {
                 if let Err(error) = crash::begin(&host.directory(id)) {
                     tracing::warn!(instance = %id, %error, "cannot record the guest crash");
@@ -125,7 +125,7 @@ async fn receive(
                     let _ = wakeups.send(Event { id }).await;
                 }
                 update_share(host, id).await;
-                _care = care(host, id, Device::Dead, false);
+                _agent_task = spawn_agent_task(host, id, Device::Dead, false);
             }
             "MIGRATION" | "MIGRATION_PASS" => host.migration_events.notify_waiters(),
             "DEVICE_TRAY_MOVED" => empty_drives(host, id).await,
@@ -134,8 +134,8 @@ async fn receive(
     }
 }
 
-/// Does what needs the guest's agent, and keeps that within reach.
-fn care(host: &Arc<Host>, id: InstanceId, device: Device, is_saved: bool) -> Task<()> {
+/// Starts a task that reaches the guest agent, sets the clock and onlines memory through it, and keeps contact.
+fn spawn_agent_task(host: &Arc<Host>, id: InstanceId, device: Device, is_saved: bool) -> Task<()> {
     let host = Arc::clone(host);
     spawn("care for a guest", async move {
         contact::find(&host, id, device).await;
@@ -147,9 +147,9 @@ fn care(host: &Arc<Host>, id: InstanceId, device: Device, is_saved: bool) -> Tas
     })
 }
 
-/// Takes CDs out of the drives that the guest has opened. QEMU closes these when the guest reboots.
+/// Removes the CDs from the drives whose trays the guest has opened. QEMU closes the trays at a reboot.
 async fn empty_drives(host: &Host, id: InstanceId) {
-    // Guests eject the CD with their agent at each boot, and need it at the next one.
+    // Keep the agent's CD: guests eject it at each boot, and need it again at the next one.
     let stays = host.vm_record(id).ok().and_then(|record| record.agent_cd().map(Plugged::id));
     if let Err(error) = take_ejected(&host.directory(id).file("qmp.sock"), stays).await {
         tracing::warn!(instance = %id, error = chain(&error), "an ejected CD may reappear when the guest reboots");
@@ -161,7 +161,7 @@ async fn take_ejected(socket: &Path, stays: Option<String>) -> Result<(), QmpErr
     let ejected = qmp.run(&QueryBlock {}).await?.into_iter().filter_map(BlockInfo::ejected);
     for drive in ejected.filter(|drive| Some(drive) != stays.as_ref()) {
         match qmp.run(&BlockdevRemoveMedium { id: drive }).await {
-            // The guest has closed it again.
+            // The guest has closed the tray again.
             Ok(_) | Err(QmpError::Refused { .. }) => {}
             Err(error) => return Err(error),
         }

@@ -51,7 +51,7 @@ fn options(readonly: bool) -> &'static str {
 }
 
 impl QemuDriver {
-    /// Refuses a new directory for a paused guest, which would not mount it when it resumes.
+    /// Refuses to add a directory to a paused guest, which would not mount it when it resumes.
     pub(super) async fn check_mountable(
         &self,
         id: InstanceId,
@@ -67,9 +67,9 @@ impl QemuDriver {
         Ok(())
     }
 
-    /// Unmounts the directories that a running guest is about to lose: those of its devices that are neither `wanted`
-    /// nor `unknown`. Updates the list for its agent. Returns the directories that it should have.
-    pub(super) async fn leave_directories(
+    /// Unmounts the directories that are about to be unplugged: those that are neither `wanted` nor `unknown`. Updates
+    /// the mount list for the guest agent, and returns the wanted directories.
+    pub(super) async fn unmount_removed_directories(
         &self,
         guest: &GuestSpec,
         record: &VmRecord,
@@ -94,7 +94,7 @@ impl QemuDriver {
         wanted
     }
 
-    /// Mounts the directories of a running guest that are not mounted yet. Returns which it could not.
+    /// Mounts the directories of a running guest that are not mounted yet. Returns an error for each failure.
     pub(super) async fn mount_directories(&self, id: InstanceId, all: &[FileSystem]) -> Vec<Error> {
         let mut errors = Vec::new();
         for directory in all {
@@ -113,7 +113,7 @@ impl QemuDriver {
 
     /// Runs one of the scripts above in the guest. Returns its exit code.
     async fn in_guest(&self, id: InstanceId, script: &str, directory: &FileSystem) -> Result<i32, Error> {
-        let agent = self.returned_agent(id).await?;
+        let agent = self.agent_after_resume(id).await?;
         let arguments = [&directory.tag(), &directory.path, options(directory.readonly)];
         run_script(&agent, script, &arguments, TIMEOUT).await.map_err(|error| error.into_driver_error(id))
     }

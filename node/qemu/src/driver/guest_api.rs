@@ -24,10 +24,10 @@ use crate::hardware;
 use crate::vsock::{self, Listener, Vsock};
 
 /// How long to wait after a connection could not be accepted, as when too many files are open.
-const RETRY: Duration = Duration::from_secs(1);
+const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
 impl QemuDriver {
-    /// Listens where the program for a guest's vsock passes on its calls.
+    /// Listens on the socket to which the vsock helper forwards the guest's connections.
     pub(super) fn open_calls(&self, id: InstanceId) -> Result<(), Error> {
         let directory = self.directory(id);
         let user = hardware::user(id);
@@ -35,7 +35,8 @@ impl QemuDriver {
         opened.map_err(step(id, "create the socket of the guest API"))
     }
 
-    /// Lets programs in a running guest call, or no longer. An agent that does not answer does so when it starts.
+    /// Enables or disables the guest API in a running guest. An agent that does not respond reads the setting at its
+    /// start.
     pub(super) async fn change_access(&self, guest: &GuestSpec) {
         let changed = async {
             let state = self.host.vm_record(guest.id)?.state;
@@ -56,8 +57,8 @@ impl QemuDriver {
 }
 
 impl Host {
-    /// Notifies the agent of a guest that resumes from saved memory of what it may request now: it has not reread its
-    /// share.
+    /// Sends the current guest API setting to the agent of a guest that resumes from saved memory, because that agent
+    /// does not reread its share.
     pub(super) async fn renew_access(&self, id: InstanceId) {
         let share = self.vm_record(id).map(|record| record.state.join("config"));
         let Some(access) = share.ok().and_then(|share| read_access(&share)) else { return };
@@ -103,7 +104,7 @@ impl GuestCalls for QemuDriver {
     }
 }
 
-/// Accepts what arrives through the kernel. A guest that has no free place is turned away: the others must not wait.
+/// Accepts connections over the kernel's vsock. Drops those of a guest at its connection limit, so others do not wait.
 async fn accept(host: Arc<Host>, calls: mpsc::Sender<Call>) {
     let listener = match Listener::bind(HOST_PORT) {
         Ok(listener) => listener,
@@ -119,11 +120,11 @@ async fn accept(host: Arc<Host>, calls: mpsc::Sender<Call>) {
             Ok(accepted) => accepted,
             Err(error) => {
                 tracing::warn!(%error, "cannot accept a connection from a VM");
-                tokio::time::sleep(RETRY).await;
+                tokio::time::sleep(RETRY_INTERVAL).await;
                 continue;
             }
         };
-        let Some(id) = at(&host, address, &mut known) else { continue };
+        let Some(id) = guest_at_address(&host, address, &mut known) else { continue };
         places.retain(|_, places| places.available_permits() < PLACES);
         let own = Arc::clone(places.entry(id).or_insert_with(|| Arc::new(Semaphore::new(PLACES))));
         let Ok(place) = own.try_acquire_owned() else { continue };
@@ -133,9 +134,9 @@ async fn accept(host: Arc<Host>, calls: mpsc::Sender<Call>) {
     }
 }
 
-/// Returns the guest with this address, unless it is another program's. A guest may call again and again, so the records of all
-/// others are read only once: `known` says where it was found.
-fn at(host: &Host, address: u32, known: &mut BTreeMap<u32, InstanceId>) -> Option<InstanceId> {
+/// Returns the guest with this vsock address; `None` if the VM is not Basalt's. `known` caches the results, so that
+/// repeated connections do not read the records of all VMs.
+fn guest_at_address(host: &Host, address: u32, known: &mut BTreeMap<u32, InstanceId>) -> Option<InstanceId> {
     let has_it = |id: &InstanceId| host.vm_record(*id).is_ok_and(|record| record.vsock_id == address);
     if let Some(id) = known.remove(&address).filter(has_it) {
         known.insert(address, id);

@@ -1,8 +1,8 @@
 //! VMs with private memory, and those whose memory the host merges: pages that are identical in several of them are stored
 //! only once (KSM).
 //!
-//! The kernel merges only memory that no other program shares. So such a VM cannot have devices that programs beside QEMU
-//! serve.
+//! The kernel merges only memory that is not shared with another process. So such a VM cannot have devices that helper
+//! programs serve (vhost-user).
 
 use std::path::Path;
 

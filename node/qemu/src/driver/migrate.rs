@@ -8,7 +8,7 @@
 //!     paused: copies the last changes    == disk ======>
 //!     migrate-continue                   == memory ====>  completed: paused, ready to run
 //! ```
-//! Each other disk that the VM writes to has a bitmap and a line of its own. The memory may have several: see `multifd`.
+//! Each other writable disk has its own bitmap and connection ("line"). The memory may have several: see `multifd`.
 
 mod allocation;
 mod changes;
@@ -51,17 +51,17 @@ use crate::qmp::{
 use crate::vsock::{self, Vsock};
 pub(super) use allocation::Allocations;
 use multifd::MemoryLines;
-use obstacles::{Growth, unfit};
+use obstacles::{Growth, resume_obstacle};
 use send::Afterwards;
 
 /// The bitmap of what has changed on a disk since it was copied.
 const CHANGES: &str = "changes";
 /// The shortest and the longest interval at which QEMU is polled for a step that has no event here.
-const SOON: Duration = Duration::from_millis(2);
-const POLL: Duration = Duration::from_millis(10);
+const MIN_POLL_INTERVAL: Duration = Duration::from_millis(2);
+const POLL_INTERVAL: Duration = Duration::from_millis(10);
 /// How often the migration is queried without an event: for its progress, and because events are lost while nobody listens.
 /// Each query takes time from QEMU's main loop, which also loads the device state.
-const PROGRESS: Duration = Duration::from_millis(100);
+const PROGRESS_INTERVAL: Duration = Duration::from_millis(100);
 /// Bytes that a connection copies at once.
 const BUFFER: usize = 256 << 10;
 /// Sent on the disk's connection once the source uses it.
@@ -71,17 +71,17 @@ const DISK_SOCKET: &str = "disk.sock";
 /// The device that is the root disk.
 const ROOT: &str = "root";
 
-/// What provides a VM's vsock, in its description.
+/// Values of `Description::vsock`: the provider of the VM's vsock.
 const KERNEL: &str = "kernel";
 const PROGRAM: &str = "program";
 
-/// A device, and the connection for what changes on its disk.
+/// A device name, and the connection that carries the changes to its disk.
 type DiskLine = (String, Box<dyn ByteStream>);
 
-/// What another host must know of a running VM.
+/// Description of a running VM, from which another host recreates it.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 struct Description {
-    /// What QEMU calls its board, with the version.
+    /// QEMU's versioned machine type.
     board: String,
     qemu: (u32, u32),
     /// What the VM sees as its processor. `None` if its code is emulated.
@@ -104,9 +104,9 @@ fn drives(devices: Option<&Devices>) -> impl Iterator<Item = &Drive> {
     devices.and_then(Devices::root).into_iter().chain(other_drives(devices))
 }
 
-/// The same without its root disk.
+/// Like [`drives`], without the root disk.
 fn other_drives(devices: Option<&Devices>) -> impl Iterator<Item = &Drive> {
-    devices.into_iter().flat_map(|devices| &devices.plugged).filter_map(|held| match &held.device {
+    devices.into_iter().flat_map(|devices| &devices.plugged).filter_map(|attached| match &attached.device {
         Device::Drive(drive) if drive.name != ROOT => Some(drive),
         Device::Drive(_) | Device::Interface(_) | Device::FileSystem(_) | Device::Pci(_) | Device::Usb(_) => None,
     })
@@ -123,7 +123,7 @@ async fn copy(mut engine: UnixStream, mut line: Box<dyn ByteStream>) -> std::io:
     tokio::io::copy_bidirectional_with_sizes(&mut engine, &mut line, BUFFER, BUFFER).await.map(drop)
 }
 
-/// The same in a task.
+/// Runs [`copy`] in a task.
 fn pump(name: &'static str, engine: UnixStream, line: Box<dyn ByteStream>) -> Task<()> {
     spawn(name, async move {
         if let Err(error) = copy(engine, line).await {
@@ -132,7 +132,7 @@ fn pump(name: &'static str, engine: UnixStream, line: Box<dyn ByteStream>) -> Ta
     })
 }
 
-/// A socket for QEMU, and its other end.
+/// Returns a socket pair: QEMU's end, and the agent's end.
 fn pair() -> std::io::Result<(std::fs::File, UnixStream)> {
     let (theirs, ours) = StdUnixStream::pair()?;
     ours.set_nonblocking(true)?;
@@ -140,7 +140,7 @@ fn pair() -> std::io::Result<(std::fs::File, UnixStream)> {
 }
 
 /// The progress of an ongoing migration; `None` once it is in the awaited state.
-fn went_on(seen: Migration, wanted: &str) -> Result<Option<Migration>, String> {
+fn progress_unless_in_state(seen: Migration, wanted: &str) -> Result<Option<Migration>, String> {
     match seen.status.as_deref() {
         Some(status) if status == wanted => Ok(None),
         Some("failed" | "cancelled") => Err(seen.error_desc.unwrap_or_else(|| "the move was cancelled".into())),
@@ -191,7 +191,7 @@ impl QemuDriver {
         let devices = self.host.vm_record(id)?.devices;
         let is_it =
             |drive: &Drive| drive.name == disk.device && drive.path == disk.source && drive.readonly == disk.readonly;
-        // One that an earlier release has started is restarted for its move.
+        // A VM that an earlier release started has no recorded devices, and is restarted for its move.
         if devices.is_none() || other_drives(devices.as_ref()).any(is_it) {
             Ok(())
         } else {
@@ -213,10 +213,10 @@ impl QemuDriver {
     /// Explains why this host cannot resume a VM.
     async fn obstacle(&self, there: &Description) -> Result<Option<String>, Error> {
         let here = self.description(there.vm.clone(), String::new()).await?;
-        Ok(unfit(there, &here, self.cpu().await?.as_deref()))
+        Ok(resume_obstacle(there, &here, self.cpu().await?.as_deref()))
     }
 
-    /// Describes a running VM, if nothing keeps it from moving. Otherwise, the error begins with the `refusal`.
+    /// Describes a running VM. If something prevents its migration, returns an error that begins with `refusal`.
     async fn describe_guest(&self, id: InstanceId, refusal: &str) -> Result<Description, Error> {
         self.running(id).await?;
         let vm = self.host.vm_record(id)?;
@@ -239,7 +239,7 @@ impl QemuDriver {
             return Err(cannot(why));
         }
         let vm = VmRecord { processors, ..vm };
-        // That device is taken out for the move.
+        // Ignore the helper's vsock device as a blocker, because it is unplugged for the move.
         let is_own = vsock::has_program(self.directory(id).path());
         if let Some(why) = blocked.into_iter().find(|why| !(is_own && why.contains("vhost-user"))) {
             return Err(cannot(obstacles::explained(why)));
@@ -250,7 +250,7 @@ impl QemuDriver {
             (Some(own), Some(here)) => Some(own.on(&here)),
             (_, here) => here,
         };
-        // Its host may have loaded the kernel's module since then.
+        // Report the vsock that the VM uses: the host may have loaded `vhost_vsock` since the VM started.
         let vsock = if is_own { PROGRAM.to_owned() } else { found.vsock };
         Ok(Description { processor, vsock, ..found })
     }
@@ -318,7 +318,7 @@ impl Migratable for QemuDriver {
 
     async fn track(&self, id: InstanceId, volume: Option<&Disk>) -> Result<(), Error> {
         match self.running(id).await {
-            // Nothing changes any more.
+            // A stopped VM does not write to its disks, so there is nothing to track.
             Err(Error::NotRunning { .. } | Error::NotFound { .. }) => return Ok(()),
             running => running?,
         };
@@ -346,7 +346,7 @@ impl Migratable for QemuDriver {
 
     async fn keep_packets(&self, id: InstanceId) -> Result<(), Error> {
         let devices = self.host.vm_record(id)?.devices;
-        // Those on bridges have no filters here yet.
+        // Interfaces on bridges stay down, because they have no filters on this host yet.
         let logical = devices.iter().flat_map(Devices::interfaces).filter(|interface| interface.bridge.is_none());
         self.bring_up(id, logical.collect()).await
     }
@@ -381,10 +381,10 @@ mod tests {
     #[test]
     fn a_move_that_has_failed_says_why() {
         let seen = |status: &str| Migration { status: Some(status.into()), ..Migration::default() };
-        assert!(went_on(seen("completed"), "completed").unwrap().is_none());
-        assert!(went_on(seen("active"), "completed").unwrap().is_some());
-        assert!(went_on(Migration::default(), "completed").unwrap().is_some());
+        assert!(progress_unless_in_state(seen("completed"), "completed").unwrap().is_none());
+        assert!(progress_unless_in_state(seen("active"), "completed").unwrap().is_some());
+        assert!(progress_unless_in_state(Migration::default(), "completed").unwrap().is_some());
         let failed = Migration { error_desc: Some("no route".into()), ..seen("failed") };
-        assert_eq!(went_on(failed, "completed").unwrap_err(), "no route");
+        assert_eq!(progress_unless_in_state(failed, "completed").unwrap_err(), "no route");
     }
 }

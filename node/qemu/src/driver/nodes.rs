@@ -1,4 +1,4 @@
-//! Confines VMs to NUMA nodes of the host, from their start to their end.
+//! Confines VMs to NUMA nodes of the host for as long as they run.
 
 use std::collections::BTreeMap;
 
@@ -11,10 +11,10 @@ use crate::hardware;
 use crate::numa::Topology;
 
 impl QemuDriver {
-    /// The nodes for a VM that is about to be made; none if it may use all.
+    /// Returns the NUMA nodes for a VM that is about to start; empty if it may use all.
     pub(super) fn choose_nodes(&self, guest: &GuestSpec) -> Result<Vec<u32>, Error> {
         let Some(wanted) = &guest.vm()?.nodes else { return Ok(Vec::new()) };
-        // Not what the kernel counts: a VM takes its memory only bit by bit.
+        // Count configured sizes, not the kernel's figures: a VM allocates its memory only gradually.
         let mut used = BTreeMap::new();
         let running = instances(&self.host.root)?.into_iter().filter(|id| process_of(&self.directory(*id)).is_some());
         for record in running.filter_map(|id| self.host.vm_record(id).ok()) {

@@ -18,15 +18,15 @@ use crate::vsock;
 
 /// How long a pause waits for calls: longer than a report may take.
 const CALLS_TIMEOUT: Duration = Duration::from_secs(10);
-/// Time for the program and the guest to close the last connection. Nothing shows when they have.
-const SETTLE: Duration = Duration::from_millis(100);
+/// Time for the vsock helper and the guest to close the last connection, which cannot be observed.
+const SETTLE_TIME: Duration = Duration::from_millis(100);
 
-/// The periodic calls to the agents of guests that are under way.
+/// Tracks the running periodic calls to guest agents.
 #[derive(Debug, Default)]
 pub(super) struct Calls(KeyedLocks<InstanceId, RwLock<()>>);
 
 impl Calls {
-    /// Delays pauses of a guest, until what is returned is dropped. The guest may be paused already.
+    /// Delays pauses of a guest until the returned guard is dropped. The guest may be paused already.
     pub(super) async fn begin(&self, id: InstanceId) -> OwnedRwLockReadGuard<()> {
         self.0.of(id).read_owned().await
     }
@@ -47,7 +47,7 @@ impl QemuDriver {
         }
         let _no_calls = if vsock::has_program(self.directory(id).path()) {
             let held = tokio::time::timeout(CALLS_TIMEOUT, self.host.calls.0.of(id).write_owned()).await;
-            tokio::time::sleep(SETTLE).await;
+            tokio::time::sleep(SETTLE_TIME).await;
             held.ok()
         } else {
             None

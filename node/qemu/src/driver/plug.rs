@@ -6,9 +6,9 @@
 //! After a crash, or when a guest releases a device too late, a listed device may be missing in QEMU. The VM then does
 //! not match its configuration, and the next change first removes what is left of the device.
 //!
-//! Each device follows by itself: the VM keeps what it has of one that fails, and the agent tries that again. One
-//! that QEMU refuses in place of another waits for the next start: with each attempt, the guest would lose the other
-//! one for a moment.
+//! Each device is changed independently: if a change fails, the VM keeps the old device, and the agent retries. A
+//! replacement that QEMU has refused is not retried before the next start, because each attempt would briefly unplug
+//! the old device.
 
 pub(super) mod disks;
 
@@ -37,14 +37,14 @@ use crate::qmp::{
 };
 use crate::virtiofs::{self, Server};
 
-/// How long a guest may take to release all devices that it loses. Clients wait for the result.
+/// Total time for a guest to release all devices that are unplugged in one change. Clients wait for the result.
 const RELEASE_TIMEOUT: Duration = Duration::from_secs(8);
-/// How long it may take to release one after that time: a disk goes without the guest.
+/// Time for each device once `RELEASE_TIMEOUT` has passed. Disks can be unplugged without the guest's cooperation.
 const LAST_RELEASE_TIMEOUT: Duration = Duration::from_millis(500);
-/// How long a look at the devices waits for QEMU, which serves one client at a time: a change may take long.
-const LOOK_TIMEOUT: Duration = Duration::from_secs(1);
+/// Time limit for connecting to QEMU to list its devices. It serves one client at a time, and a change may take long.
+const LIST_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Why devices do not change, by their names.
+/// The reason for each failed change, by device name.
 type Failures = BTreeMap<String, String>;
 
 impl QemuDriver {
@@ -76,8 +76,8 @@ impl QemuDriver {
         let failed = |detail| Error::Step { id, doing: CHANGE, detail, source: None };
         self.follow_growth(id, &record, &wanted).await.map_err(|why| failed(chain(&*why)))?;
         let tpm = guest.vm()?.tpm.as_ref();
-        errors.extend(record.devices.as_ref().and_then(|devices| devices.tpm_waits(tpm)).map(failed));
-        let directories = self.leave_directories(guest, &record, &wanted, &unknown).await;
+        errors.extend(record.devices.as_ref().and_then(|devices| devices.deferred_tpm_change(tpm)).map(failed));
+        let directories = self.unmount_removed_directories(guest, &record, &wanted, &unknown).await;
         let groups =
             if directories.is_empty() { Vec::new() } else { self.group(id).create().map_err(step(id, CHANGE))? };
         let runner = &*self.host.runner;
@@ -93,7 +93,7 @@ impl QemuDriver {
             }
             None => Err("the devices of the running VM are not recorded: restart it to apply the change".into()),
         };
-        // Also after an error: some may have changed.
+        // Record the devices even after an error, because some of them may have changed.
         errors.extend(self.record_devices(id).await.err());
         let failures = changed.map_err(|why| failed(chain(&*why)))?;
         let plugged = directories.into_iter().filter(|directory| !failures.contains_key(&directory.name));
@@ -102,20 +102,20 @@ impl QemuDriver {
         Ok(errors)
     }
 
-    /// Whether a listed device is missing in QEMU, or the host now has other USB devices for it. `false` if it does not
-    /// answer.
+    /// Whether a listed device is missing in QEMU, or a USB filter now matches another host device. `false` if QEMU
+    /// does not respond.
     pub(super) async fn lacks_device(&self, id: InstanceId) -> bool {
         let Ok(VmRecord { devices: Some(devices), usb, .. }) = self.host.vm_record(id) else { return false };
         let has_changed = |(name, filter): (String, UsbFilter)| {
-            let held = devices.plugged.iter().map(|held| &held.device).find(|device| device.name() == name);
-            passthrough::find(&name, &Passthrough::Usb(filter)).ok().flatten() != held.and_then(Device::of_host)
+            let attached = devices.plugged.iter().map(|attached| &attached.device).find(|device| device.name() == name);
+            passthrough::find(&name, &Passthrough::Usb(filter)).ok().flatten() != attached.and_then(Device::of_host)
         };
         if usb.into_iter().any(has_changed) {
             return true;
         }
         let socket = self.directory(id).file("qmp.sock");
-        let found = async { names(&mut Qmp::connect(&socket, LOOK_TIMEOUT).await?).await };
-        found.await.is_ok_and(|found| devices.plugged.iter().any(|held| !found.contains(&held.id())))
+        let found = async { names(&mut Qmp::connect(&socket, LIST_TIMEOUT).await?).await };
+        found.await.is_ok_and(|found| devices.plugged.iter().any(|attached| !found.contains(&attached.id())))
     }
 }
 
@@ -128,7 +128,7 @@ pub(super) fn usb_filters(vm: &Vm) -> BTreeMap<String, UsbFilter> {
     filters.collect()
 }
 
-/// What QEMU calls the devices that it has.
+/// Returns the ids of the devices in QEMU.
 async fn names(qmp: &mut Qmp) -> Result<BTreeSet<String>, QmpError> {
     let found = qmp.run(&QomList { path: "/machine/peripheral" }).await?;
     Ok(found.into_iter().map(|object| object.name).collect())
@@ -142,30 +142,31 @@ struct Slots<'a> {
     groups: Vec<PathBuf>,
     owner: Owner,
     qmp: Qmp,
-    /// Until when the guest may take its time to release devices.
+    /// Deadline for the guest to release devices.
     deadline: Instant,
     record: VmRecord,
     devices: Devices,
 }
 
 impl Slots<'_> {
-    /// Applies all possible changes. The devices named in `unknown` are requested too, but unavailable: the VM keeps
-    /// what it has of them.
+    /// Applies all possible changes. The devices named in `unknown` are configured but unavailable, and stay as they
+    /// are.
     async fn change(&mut self, wanted: &[Device], unknown: &BTreeSet<&str>) -> Result<Failures, BoxError> {
         let mut failures = self.remove_leftovers().await?;
         self.devices.refused.retain(|(refused, _)| wanted.iter().any(|device| device.is_same(refused)));
         self.write()?;
         let is_stuck = |device: &Device| unknown.contains(device.name()) || failures.contains_key(device.name());
-        let is_wanted = |held: &Plugged| wanted.iter().any(|device| device.is_same(&held.device));
-        let stays = |held: &Plugged| is_stuck(&held.device) || is_wanted(held);
+        let is_wanted = |attached: &Plugged| wanted.iter().any(|device| device.is_same(&attached.device));
+        let stays = |attached: &Plugged| is_stuck(&attached.device) || is_wanted(attached);
         let (kept, old): (Vec<Plugged>, Vec<Plugged>) = self.devices.plugged.clone().into_iter().partition(stays);
-        let is_new = |device: &&Device| !is_stuck(device) && !kept.iter().any(|held| held.device.is_same(device));
+        let is_new =
+            |device: &&Device| !is_stuck(device) && !kept.iter().any(|attached| attached.device.is_same(device));
         let new: Vec<&Device> = wanted.iter().filter(is_new).collect();
-        let stuck: Vec<&Plugged> = kept.iter().filter(|held| is_stuck(&held.device)).collect();
+        let stuck: Vec<&Plugged> = kept.iter().filter(|attached| is_stuck(&attached.device)).collect();
         let mut refused = Vec::new();
         for device in new {
-            let replaced = match stuck.iter().find(|held| held.device.excludes(device)) {
-                Some(held) => Err(format!("device {} is still in its place", held.device.name()).into()),
+            let replaced = match stuck.iter().find(|attached| attached.device.excludes(device)) {
+                Some(attached) => Err(format!("device {} is still in its place", attached.device.name()).into()),
                 None => self.replace(&old, device).await,
             };
             if let Err(why) = replaced {
@@ -173,22 +174,22 @@ impl Slots<'_> {
                 failures.insert(device.name().to_owned(), chain(&*why));
             }
         }
-        for held in &old {
-            let stays = refused.iter().any(|new: &&Device| new.excludes(&held.device));
+        for attached in &old {
+            let stays = refused.iter().any(|new: &&Device| new.excludes(&attached.device));
             if !stays
-                && self.devices.plugged.contains(held)
-                && let Err(why) = self.unplug(held).await
+                && self.devices.plugged.contains(attached)
+                && let Err(why) = self.unplug(attached).await
             {
-                failures.insert(held.device.name().to_owned(), chain(&*why));
+                failures.insert(attached.device.name().to_owned(), chain(&*why));
             }
         }
         self.adjust_disks(wanted, &mut failures).await?;
         Ok(failures)
     }
 
-    /// Plugs in a device. Those of the `old` ones that it excludes go first, and come back if it fails.
+    /// Plugs in a device. The `old` devices that conflict with it are unplugged first, and restored if it fails.
     async fn replace(&mut self, old: &[Plugged], device: &Device) -> Result<(), BoxError> {
-        // The usual mistake is found before the old device is touched.
+        // Detect a missing bridge, the most common mistake, before the old device is unplugged.
         if let Device::Interface(interface) = device
             && let Some(bridge) = interface.bridge.as_ref().filter(|bridge| !interface_exists(bridge))
         {
@@ -197,7 +198,8 @@ impl Slots<'_> {
         if let Some(what) = device.built_in() {
             return Err(format!("the VM gets {what} at its next start").into());
         }
-        let excluded = |held: &&Plugged| held.device.excludes(device) && self.devices.plugged.contains(held);
+        let excluded =
+            |attached: &&Plugged| attached.device.excludes(device) && self.devices.plugged.contains(attached);
         let old: Vec<&Plugged> = old.iter().filter(excluded).collect();
         if old.is_empty() {
             return self.plug(device).await;
@@ -206,12 +208,12 @@ impl Slots<'_> {
             return Err(why.clone().into());
         }
         let mut gone = Vec::new();
-        for held in old {
-            if let Err(why) = self.unplug(held).await {
+        for attached in old {
+            if let Err(why) = self.unplug(attached).await {
                 self.restore(&gone).await;
                 return Err(why);
             }
-            gone.push(held);
+            gone.push(attached);
         }
         let Err(why) = self.plug(device).await else { return Ok(()) };
         let why = format!("{}; until its next start, the VM keeps the previous configuration", chain(&*why));
@@ -221,9 +223,9 @@ impl Slots<'_> {
     }
 
     async fn restore(&mut self, gone: &[&Plugged]) {
-        for held in gone {
-            if let Err(error) = self.plug(&held.device).await {
-                let device = held.device.name();
+        for attached in gone {
+            if let Err(error) = self.plug(&attached.device).await {
+                let device = attached.device.name();
                 let error = chain(&*error);
                 tracing::error!(device, error, "cannot restore a device of the running VM");
             }
@@ -233,18 +235,18 @@ impl Slots<'_> {
     /// Removes what is left of devices that are missing in QEMU. Returns the reasons for failures.
     async fn remove_leftovers(&mut self) -> Result<Failures, BoxError> {
         let found = names(&mut self.qmp).await?;
-        let is_gone = |held: &&Plugged| !found.contains(&held.id());
+        let is_gone = |attached: &&Plugged| !found.contains(&attached.id());
         let gone: Vec<Plugged> = self.devices.plugged.iter().filter(is_gone).cloned().collect();
         let mut failures = Failures::new();
-        for held in gone {
-            if let Err(why) = self.unplug(&held).await {
-                failures.insert(held.device.name().to_owned(), chain(&*why));
+        for attached in gone {
+            if let Err(why) = self.unplug(&attached).await {
+                failures.insert(attached.device.name().to_owned(), chain(&*why));
             }
         }
         Ok(failures)
     }
 
-    /// Plugs in a device. If that fails, nothing is left of it.
+    /// Plugs in a device. After a failure, removes the parts that were already created.
     async fn plug(&mut self, device: &Device) -> Result<(), BoxError> {
         let new = Plugged { place: self.devices.free_place(device), device: disks::as_plugged(device) };
         if !self.devices.has_place(&new) {
@@ -258,13 +260,13 @@ impl Slots<'_> {
         }
         self.devices.plugged.push(new.clone());
         let made = match self.write() {
-            Ok(()) => self.make(&new).await,
+            Ok(()) => self.create_device(&new).await,
             Err(error) => Err(error),
         };
         if made.is_err()
             && let Err(error) = self.unplug(&new).await
         {
-            // The next change begins with it.
+            // The next change retries the cleanup first.
             tracing::warn!(device = device.name(), error = chain(&*error), "cannot clean up after a device");
         }
         made?;
@@ -273,7 +275,7 @@ impl Slots<'_> {
         self.adjust_disks(std::slice::from_ref(device), &mut Failures::new()).await
     }
 
-    async fn make(&mut self, new: &Plugged) -> Result<(), BoxError> {
+    async fn create_device(&mut self, new: &Plugged) -> Result<(), BoxError> {
         match &new.device {
             Device::Interface(interface) => {
                 interface.tap().create(self.runner, self.owner.user).await?;
@@ -326,33 +328,33 @@ impl Slots<'_> {
     }
 
     /// Unplugs a device, or removes what is left of it.
-    async fn unplug(&mut self, held: &Plugged) -> Result<(), BoxError> {
-        if let Some(what) = held.device.built_in() {
+    async fn unplug(&mut self, attached: &Plugged) -> Result<(), BoxError> {
+        if let Some(what) = attached.device.built_in() {
             return Err(format!("the VM loses {what} at its next start").into());
         }
         let limit = self.deadline.saturating_duration_since(Instant::now()).max(LAST_RELEASE_TIMEOUT);
-        self.qmp.unplug(&held.id(), limit).await?;
-        if let Some((adapter, _)) = held.adapter() {
+        self.qmp.unplug(&attached.id(), limit).await?;
+        if let Some((adapter, _)) = attached.adapter() {
             self.qmp.unplug(&adapter, limit).await?;
         }
-        match &held.device {
+        match &attached.device {
             Device::Interface(interface) => {
-                self.qmp.remove(&NetdevDel { id: held.backend() }).await?;
+                self.qmp.remove(&NetdevDel { id: attached.backend() }).await?;
                 interface.tap().remove(self.runner).await?;
             }
-            Device::Drive(_) => self.qmp.remove(&BlockdevDel { node_name: held.backend() }).await?,
+            Device::Drive(_) => self.qmp.remove(&BlockdevDel { node_name: attached.backend() }).await?,
             Device::FileSystem(_) => {
-                // Its server ends with the connection.
-                self.qmp.remove(&ChardevRemove { id: held.backend() }).await?;
-                virtiofs::dismiss(self.directory.path(), held.place);
+                // virtiofsd exits when its connection closes.
+                self.qmp.remove(&ChardevRemove { id: attached.backend() }).await?;
+                virtiofs::dismiss(self.directory.path(), attached.place);
             }
             Device::Pci(_) | Device::Usb(_) => {
-                let others = self.devices.plugged.iter().filter(|other| *other != held);
+                let others = self.devices.plugged.iter().filter(|other| *other != attached);
                 let others: Vec<HostDevice> = others.filter_map(|other| other.device.of_host()).collect();
                 passthrough::give_back(self.owner.id, &others).await?;
             }
         }
-        self.devices.plugged.retain(|other| other != held);
+        self.devices.plugged.retain(|other| other != attached);
         self.write()
     }
 

@@ -17,7 +17,7 @@ use basalt_runtime::{ExecError, chain, fs, spawn_blocking};
 
 use super::{QemuDriver, merge, qmp_error};
 use crate::accelerator::Accelerator;
-use crate::hardware::{self, Device, Devices, Headroom, NEWEST, Recorded, processor_slots, processor_slots_here};
+use crate::hardware::{self, Device, Devices, Headroom, NEWEST_BOARD, Recorded, processor_slots, processor_slots_here};
 use crate::qmp::{Qmp, QomGet};
 use crate::vsock::Vsock;
 use crate::{firmware, probe};
@@ -25,7 +25,7 @@ use crate::{firmware, probe};
 pub(super) const READ: &str = "read the record of its hardware";
 const WRITE: &str = "record its hardware";
 
-/// The hardware of a VM that is about to be made.
+/// The hardware of a VM that is about to be created.
 #[derive(Debug)]
 pub(super) struct Hardware {
     pub(super) recorded: Recorded,
@@ -34,12 +34,12 @@ pub(super) struct Hardware {
     pub(super) cpu: Option<CpuModel>,
     /// Whether the VM has run before, and waits for its memory.
     pub(super) arrives: bool,
-    /// The directory with that, if it was saved. Otherwise, it comes from another host.
+    /// The directory of the saved memory. If this is `None`, the memory of an arriving VM comes from another host.
     pub(super) memory: Option<PathBuf>,
 }
 
 impl QemuDriver {
-    /// What a VM starts with: what it had before, with the devices that it has now.
+    /// Returns the hardware for a boot: the recorded hardware, with the currently configured devices.
     pub(super) async fn hardware_at_start(&self, guest: &GuestSpec) -> Result<Hardware, Error> {
         let vm = guest.vm()?;
         let before = Recorded::of(vm).map_err(step(guest.id, READ))?;
@@ -56,7 +56,7 @@ impl QemuDriver {
         let address_bits = cpu.as_ref().map(|cpu| cpu.address_bits).or(widest);
         let processor_slots = before.processor_slots.map(|slots| processor_slots(slots, vm.processors));
         let headroom = processor_slots.map(|processors| match vm.huge_pages {
-            // QEMU would set aside pages for all that the VM could ever get.
+            // No memory headroom: QEMU would reserve huge pages for the maximum size.
             true => Headroom { processors, memory: 0 },
             false => Headroom::at_start(processors, hardware::memory(guest), address_bits),
         });
@@ -104,10 +104,10 @@ impl QemuDriver {
         }
     }
 
-    /// Records the hardware of a VM that has been made, before its system sees it.
+    /// Records the hardware of a newly created VM, before the guest runs.
     pub(super) async fn record(&self, guest: &GuestSpec, hardware: &Hardware, qmp: &mut Qmp) -> Result<(), Error> {
         let mut recorded = Recorded { places: hardware.devices.places(), ..hardware.recorded.clone() };
-        if recorded.board == NEWEST {
+        if recorded.board == NEWEST_BOARD {
             let board = qmp.run(&QomGet { path: "/machine", property: "type" }).await;
             recorded.board = board.map_err(qmp_error(guest.id, WRITE))?.trim_end_matches("-machine").to_owned();
             self.boards().insert(recorded.board.clone());
@@ -123,7 +123,7 @@ impl QemuDriver {
             (Some(devices), Some(last)) => {
                 write(id, &record.state, Recorded { places: devices.places(), ..last }).await
             }
-            // An earlier release has started it. It gets a record at its next start.
+            // An earlier release started the VM. It gets a record at its next start.
             (_, None) | (None, _) => Ok(()),
         }
     }

@@ -10,11 +10,11 @@ use basalt_driver::host::process::Process;
 use basalt_model::InstanceId;
 use tokio::time::{Instant, sleep, timeout_at};
 
-/// How long after it has resumed a guest's agent is expected. The guest may have none.
+/// Time after a resume for which requests wait for the guest agent. The guest may have no agent.
 const TIMEOUT: Duration = Duration::from_secs(30);
-const RETRY: Duration = Duration::from_millis(100);
+const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 
-/// Until when each agent is expected, and in which QEMU process.
+/// The QEMU process and the deadline for each guest whose agent is expected to return.
 #[derive(Debug, Default)]
 pub(super) struct Returning(Mutex<BTreeMap<InstanceId, (Process, Instant)>>);
 
@@ -37,7 +37,7 @@ impl Returning {
         };
         loop {
             match timeout_at(deadline, call()).await {
-                Ok(Err(Error::NoAgent { .. })) if Instant::now() < deadline => sleep(RETRY).await,
+                Ok(Err(Error::NoAgent { .. })) if Instant::now() < deadline => sleep(RETRY_INTERVAL).await,
                 Ok(Err(_)) | Err(_) => return,
                 Ok(Ok(())) => break,
             }

@@ -29,7 +29,7 @@ const WRITES_PNG: Version = Version(7, 1, 0);
 const MAX_PICTURE: u64 = 64 << 20;
 
 impl QemuDriver {
-    /// In which protocols a VM that starts now serves its screen.
+    /// Returns the protocols in which a VM that starts now can serve its screen.
     pub(super) async fn serves_screen(&self, program: &Path, vm: &Vm) -> Result<Screens, Error> {
         Ok(Screens {
             spice: !replaces_spice(vm)? && self.can_serve(program, ScreenProtocol::Spice).await,
@@ -39,7 +39,7 @@ impl QemuDriver {
 
     async fn can_serve(&self, program: &Path, protocol: ScreenProtocol) -> bool {
         match protocol {
-            // Asking costs as much as starting a VM. Its package may be installed at any time.
+            // Cache only a positive result: the check costs as much as a VM start, but SPICE may be installed later.
             ScreenProtocol::Spice if self.has_spice.load(Ordering::Relaxed) => true,
             ScreenProtocol::Spice => {
                 let has_spice = probe::has_spice(&*self.host.runner, program).await;
@@ -94,7 +94,7 @@ impl GuestScreen for QemuDriver {
 /// Lets QEMU write a picture of the screen to a file in memory.
 async fn take(qmp: &mut Qmp) -> Result<File, QmpError> {
     let picture = File::from(memfd_create("screenshot", MFdFlags::MFD_CLOEXEC).map_err(io::Error::from)?);
-    // QEMU takes only a file that was opened as it would open it itself: for writing alone.
+    // QEMU accepts the descriptor only in the mode in which it would open the file: write-only.
     let target = block_in_place(|| File::options().write(true).open(format!("/proc/self/fd/{}", picture.as_raw_fd())))?;
     qmp.run_on(&target, |filename| Screendump { filename, format: "png" }).await?;
     Ok(picture)

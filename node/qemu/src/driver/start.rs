@@ -4,7 +4,7 @@
 //!   starting.json -> cgroup -> vsock -> QEMU, paused -> interfaces attached -> cont -> run.json
 //!   '-------- a later driver finds it paused and removes it ----------------'  '-- and adopts it
 //! ```
-//! A VM with saved memory gets that first. From then on, a later driver adopts it, too, and it is resumed.
+//! A VM with saved memory loads it first. From then on, a later driver also adopts the VM, and resumes it.
 
 use std::os::unix::fs::DirBuilderExt;
 use std::os::unix::net::UnixListener;
@@ -49,7 +49,7 @@ pub(super) const START_TIMEOUT: Duration = Duration::from_secs(90);
 const SOCKET_PATH: usize = 107;
 const LONGEST_SOCKET: &str = "/vsock/guest_65535";
 /// With less memory the firmware stops without a message.
-const LEAST_MEMORY: u64 = 64 << 20;
+const MIN_MEMORY: u64 = 64 << 20;
 
 /// The parts of the host that a start needs.
 #[derive(Debug)]
@@ -63,8 +63,8 @@ struct Prerequisites {
 }
 
 impl QemuDriver {
-    /// Writes the runtime directory, after checking the epoch and whether the guest could be started. A running guest gets
-    /// what it can take.
+    /// Writes the runtime directory, after checking the epoch and whether the guest could be started. Applies all
+    /// possible changes to a running guest.
     pub(super) async fn prepare_guest(&self, guest: &GuestSpec) -> Result<(), Error> {
         let id = guest.id;
         let old = self.stamp(id)?;
@@ -85,7 +85,7 @@ impl QemuDriver {
             }
         };
         let host_names = guest.nics.iter().map(|nic| nic.host_name.clone()).collect();
-        // A guest that has neither all of the new generation nor all of the old one has none.
+        // After a partial change, the guest matches neither generation, so none is recorded.
         let generation = if failure.is_some() { Generation::default() } else { guest.generation };
         let stamp = Stamp { id, epoch: guest.epoch, generation, host_names };
         if old.as_ref() != Some(&stamp) {
@@ -97,16 +97,16 @@ impl QemuDriver {
         failure.map_or(Ok(()), Err)
     }
 
-    /// Gives a running guest what it can take, each limit and each device by itself. Returns why the rest failed, after
-    /// what `failed` before.
+    /// Applies each limit and device change to a running guest independently. Returns `failed`, followed by the errors
+    /// of the changes.
     async fn change_guest(&self, guest: &GuestSpec, failed: Option<Error>) -> Vec<Error> {
         let mut failed: Vec<Error> = failed.into_iter().chain(self.limit_processors(guest)).collect();
-        failed.extend(self.heed_agent(guest).err());
+        failed.extend(self.record_ignores_agent(guest).err());
         failed.extend(self.change_processors(guest).await.err());
-        // The guest takes memory, or gives it back, while its devices change: clients wait for both.
+        // Resize the memory while the devices change, because clients wait for both.
         let resizing = match check_memory_of(guest) {
             Ok(()) => Some(self.limit_memory(guest).await),
-            // The guest could not start with it, which is already reported.
+            // The check of the prerequisites has already reported this error.
             Err(_) => None,
         };
         self.change_access(guest).await;
@@ -161,21 +161,22 @@ impl QemuDriver {
         }
         self.clean_up(id).await?;
         let Some((guest, hardware)) = self.saved_guest(guest).await? else {
-            return self.make(guest, &self.hardware_at_start(guest).await?, seen.last).await;
+            return self.create_vm(guest, &self.hardware_at_start(guest).await?, seen.last).await;
         };
-        // It begins as it was. What has changed since then applies to it once it runs, as to any running guest.
+        // The VM resumes with its saved configuration. Clear the generation, so that later changes are applied once it
+        // runs.
         let directory = self.directory(id);
         let stamp = Stamp { generation: Generation::default(), ..stamp };
         let written = spawn_blocking("qemu start", move || directory.write_stamp(&stamp)).await;
         written
             .unwrap_or_else(|panicked| Err(std::io::Error::other(panicked)))
             .map_err(step(id, "write the record"))?;
-        self.make(&guest, &hardware, seen.last).await?;
+        self.create_vm(&guest, &hardware, seen.last).await?;
         self.resume_guest(id).await
     }
 
-    /// Makes a VM, and lets it run, unless its memory has to come first. `last` is the start before.
-    pub(super) async fn make(
+    /// Creates a VM, and runs it unless it must receive its memory first. `last` is the previous start.
+    pub(super) async fn create_vm(
         &self,
         guest: &GuestSpec,
         hardware: &Hardware,
@@ -211,7 +212,7 @@ impl QemuDriver {
         let process = match launched.await {
             Ok(process) => process,
             Err(error) => {
-                // Its package may have been removed.
+                // The start may have failed because the SPICE package was removed.
                 self.has_spice.store(false, Ordering::Relaxed);
                 self.clean_up(id).await?;
                 directory.write_run(last).map_err(step(id, "write the record"))?;
@@ -221,7 +222,7 @@ impl QemuDriver {
         let last = started(&directory, guest.start, &self.boot, process);
         let since = match (hardware.arrives, &hardware.memory) {
             (_, Some(_)) => EventsSince::Save,
-            // It has no vsock yet, which looks like a reboot.
+            // An incoming VM has no vsock device yet, as after a missed reboot.
             (true, None) => EventsSince::Now,
             (false, None) => EventsSince::Start,
         };
@@ -295,7 +296,7 @@ impl QemuDriver {
         Ok((command, nodes))
     }
 
-    /// Performs all steps from the control group to a VM that could run.
+    /// Performs all steps from creating the control group to a paused VM that is ready to run.
     async fn launch(
         &self,
         guest: &GuestSpec,
@@ -413,7 +414,7 @@ fn vm_record(guest: &GuestSpec, devices: &Devices) -> Result<VmRecord, Error> {
 }
 
 fn check_memory_of(guest: &GuestSpec) -> Result<(), Error> {
-    let least = if hardware::replaces_firmware(guest.vm()?)? { 0 } else { LEAST_MEMORY };
+    let least = if hardware::replaces_firmware(guest.vm()?)? { 0 } else { MIN_MEMORY };
     check_memory(hardware::memory(guest), host::memory(), least)
 }
 
@@ -443,12 +444,10 @@ mod tests {
 
     #[test]
     fn refusals_say_what_to_do() {
-        assert!(check_memory(1 << 30, 1 << 30, LEAST_MEMORY).is_ok());
+        assert!(check_memory(1 << 30, 1 << 30, MIN_MEMORY).is_ok());
         assert!(check_memory(1 << 20, 1 << 30, 0).is_ok(), "with firmware of its own");
-        let error = check_memory(3 << 30, 2 << 30, LEAST_MEMORY).unwrap_err().to_string();
+        let error = check_memory(3 << 30, 2 << 30, MIN_MEMORY).unwrap_err().to_string();
         assert!(error.starts_with("limits.memory is 3072 MiB and this host has 2048 MiB: lower it"), "{error}");
-        assert!(
-            check_memory(1 << 20, 1 << 30, LEAST_MEMORY).unwrap_err().to_string().contains("needs at least 64 MiB")
-        );
+        assert!(check_memory(1 << 20, 1 << 30, MIN_MEMORY).unwrap_err().to_string().contains("needs at least 64 MiB"));
     }
 }

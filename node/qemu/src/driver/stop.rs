@@ -51,7 +51,7 @@ impl QemuDriver {
     /// Presses the power button until the guest has ended. Cancel-safe.
     pub(super) async fn ask_to_stop(&self, id: InstanceId, process: Process) -> Result<(), Error> {
         self.forget_memory(id).await?;
-        // One that has arrived paused may need its network to shut down.
+        // A VM that arrived paused may need its network to shut down, so resume it fully.
         if self.host.vm_record(id).is_ok_and(|record| record.arrives) {
             self.resume_guest(id).await?;
         }
@@ -76,7 +76,7 @@ impl QemuDriver {
     }
 }
 
-/// Whether a QMP command has failed because QEMU exits. If so, it has exited on return.
+/// Whether a QMP command failed because QEMU is exiting. If so, waits until it has exited.
 async fn is_exiting(error: &QmpError, process: Process) -> bool {
     let is_disconnected = matches!(error, QmpError::Io(_) | QmpError::Closed);
     !process.alive() || is_disconnected && matches!(process.ended_within(EXIT_TIMEOUT).await, Ok(true))

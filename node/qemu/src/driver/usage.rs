@@ -31,7 +31,7 @@ impl QemuDriver {
         Ok(Usage {
             memory_total,
             cpus: record.processors,
-            // Those in the control group are QEMU's, not the guest's.
+            // The processes in the control group are QEMU's, not the guest's.
             processes: 0,
             steal_ns: steal(Path::new(&format!("/proc/{}/task", process.pid))),
             disks: record.devices.map(|devices| disks(&devices, &stats)).unwrap_or_default(),
@@ -39,8 +39,8 @@ impl QemuDriver {
         })
     }
 
-    /// Writes down whether the agent of a running guest is asked for what it measures.
-    pub(super) fn heed_agent(&self, guest: &GuestSpec) -> Result<(), Error> {
+    /// Records whether the agent of a running guest is queried for measurements.
+    pub(super) fn record_ignores_agent(&self, guest: &GuestSpec) -> Result<(), Error> {
         let ignores_agent = guest.vm()?.ignores_agent;
         let record = VmRecord { ignores_agent, ..self.host.vm_record(guest.id)? };
         record.write(&self.directory(guest.id)).map_err(step(guest.id, "write the record"))
@@ -59,10 +59,10 @@ impl QemuDriver {
 
 /// Traffic of each disk, by its name in the instance's configuration.
 fn disks(devices: &Devices, stats: &[BlockStats]) -> BTreeMap<String, DiskUsage> {
-    let disks = devices.plugged.iter().filter_map(|held| {
-        let Device::Drive(drive) = &held.device else { return None };
-        let id = held.id();
-        // Some disks are a part of the device with that name.
+    let disks = devices.plugged.iter().filter_map(|attached| {
+        let Device::Drive(drive) = &attached.device else { return None };
+        let id = attached.id();
+        // The path of a virtio-blk disk lies below that of its device.
         let found = stats.iter().find(|one| one.qdev.split('/').any(|part| part == id))?;
         let of = &found.stats;
         let used = DiskUsage {

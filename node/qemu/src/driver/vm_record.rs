@@ -20,7 +20,7 @@ pub(crate) struct VmRecord {
     /// earlier release since its boot.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) cpu: Option<CpuModel>,
-    /// `None` if an earlier release has started it.
+    /// `None` if an earlier release started the VM.
     #[serde(default)]
     pub(crate) firmware: Option<FirmwareKind>,
     #[serde(default)]
@@ -28,19 +28,19 @@ pub(crate) struct VmRecord {
     /// The guest's address on vsock(7), and the directory with the certificates of its agent.
     pub(crate) vsock_id: u32,
     pub(crate) state: PathBuf,
-    /// Those that it can gain and lose. `None` if it was started before they were listed.
+    /// The hot-pluggable devices. `None` if the release that started the VM did not record them.
     #[serde(default)]
     pub(crate) devices: Option<Devices>,
     /// Whether it resumes with its memory state, but has not run yet. Its interfaces may be down.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(crate) arrives: bool,
-    /// Whether its agent is not asked for what it measures.
+    /// Whether the guest agent is not queried for measurements.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(crate) ignores_agent: bool,
     /// The NUMA nodes of this host that it is confined to, if any.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(crate) nodes: Vec<u32>,
-    /// The USB devices that it should have whenever they are plugged into the host, by name.
+    /// Filters for the host's USB devices that the VM gets whenever they are connected, by device name.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub(crate) usb: BTreeMap<String, UsbFilter>,
 }
@@ -50,7 +50,7 @@ impl VmRecord {
     pub(crate) fn agent_cd(&self) -> Option<&Plugged> {
         let image = cd::image(&self.state);
         let mut plugged = self.devices.iter().flat_map(|devices| &devices.plugged);
-        plugged.find(|held| matches!(&held.device, Device::Drive(drive) if drive.path == image))
+        plugged.find(|attached| matches!(&attached.device, Device::Drive(drive) if drive.path == image))
     }
 
     pub(crate) fn write(&self, directory: &Directory) -> std::io::Result<()> {

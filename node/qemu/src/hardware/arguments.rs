@@ -36,7 +36,7 @@ impl Arguments {
 /// The host's side of memory: private, or shared with the programs beside QEMU that serve devices.
 pub(super) fn memory_backend(id: &str, size: u64, setup: &Setup<'_>) -> Value {
     let mut backend = if !setup.devices.shares_memory() {
-        // Unless it is forbidden, QEMU lets the kernel merge private memory.
+        // Set `merge` explicitly: by default, QEMU lets the kernel merge private memory.
         json!({ "qom-type": "memory-backend-ram", "id": id, "size": size, "merge": setup.devices.merges_memory })
     } else {
         json!({ "qom-type": "memory-backend-memfd", "id": id, "size": size, "share": true })

@@ -8,10 +8,12 @@ use super::{Device, Plugged};
 
 /// Returns the devices to boot from, the first one first: those with a priority, and the root disk.
 pub(super) fn order<'a>(plugged: &'a [Plugged], priorities: &BTreeMap<String, u32>) -> Vec<&'a Plugged> {
-    let is_root = |held: &Plugged| matches!(&held.device, Device::Drive(drive) if drive.name == ROOT);
-    let priority = |held: &Plugged| priorities.get(held.device.name()).copied().or(is_root(held).then_some(0));
-    let mut all: Vec<(u32, &Plugged)> = plugged.iter().filter_map(|held| Some((priority(held)?, held))).collect();
-    // Of the same priority, the root disk is the first, and the others stay as they are.
-    all.sort_by_key(|(priority, held)| (Reverse(*priority), !is_root(held)));
-    all.into_iter().map(|(_, held)| held).collect()
+    let is_root = |attached: &Plugged| matches!(&attached.device, Device::Drive(drive) if drive.name == ROOT);
+    let priority =
+        |attached: &Plugged| priorities.get(attached.device.name()).copied().or(is_root(attached).then_some(0));
+    let mut all: Vec<(u32, &Plugged)> =
+        plugged.iter().filter_map(|attached| Some((priority(attached)?, attached))).collect();
+    // With equal priorities, the root disk comes first, and the others keep their order.
+    all.sort_by_key(|(priority, attached)| (Reverse(*priority), !is_root(attached)));
+    all.into_iter().map(|(_, attached)| attached).collect()
 }

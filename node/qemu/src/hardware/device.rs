@@ -25,7 +25,7 @@ pub(crate) enum Device {
     Usb(UsbDevice),
 }
 
-/// A device in its place, which is counted in its [`Row`].
+/// A device with its position: a port or unit number within its [`Row`].
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Plugged {
     pub(crate) place: usize,
@@ -66,7 +66,7 @@ impl Device {
         std::iter::once((ROOT, root)).chain(disks).chain(agent).chain(nics).chain(directories).chain(hardware)
     }
 
-    /// The hardware of the host, unless QEMU makes the device up.
+    /// Returns the host device that is passed through; `None` for an emulated device.
     pub(crate) fn of_host(&self) -> Option<HostDevice> {
         match self {
             Device::Pci(device) => Some(HostDevice::Pci(device.clone())),
@@ -94,7 +94,7 @@ impl Device {
         }
     }
 
-    /// What it is, if a running VM can neither gain nor lose it.
+    /// Returns a description for messages if the device cannot be hot-plugged or unplugged.
     pub(crate) fn built_in(&self) -> Option<&'static str> {
         match self {
             Device::Drive(drive) if drive.io.bus == DiskBus::Sata => Some("this disk on sata"),
@@ -114,7 +114,7 @@ impl Device {
         }
     }
 
-    /// Whether a guest that has one of the two need not lose it for the other.
+    /// Whether the two devices are equivalent, so that changing from one to the other needs no unplugging.
     pub(crate) fn is_same(&self, other: &Self) -> bool {
         match (self, other) {
             (Device::Interface(one), Device::Interface(other)) => one.is_same(other),
@@ -139,7 +139,8 @@ impl Device {
         }
     }
 
-    /// The device with everything that a guest sees of the `other` one, which it has elsewhere.
+    /// Returns this device with the guest-visible settings of `other`, which the VM had on another host or when it was
+    /// saved.
     pub(super) fn seen_as(self, other: &Self) -> Self {
         match (self, other) {
             (Device::Drive(own), Device::Drive(other)) => {
@@ -159,7 +160,7 @@ impl Device {
         }
     }
 
-    /// What its place is counted in.
+    /// Returns the controller on which the device's position is counted.
     pub(super) fn row(&self) -> Row {
         match self {
             Device::Interface(Interface { bus: NicBus::Usb, .. }) | Device::Usb(_) => Row::Usb,
@@ -173,7 +174,7 @@ impl Device {
         }
     }
 
-    /// Why a VM with it can neither be moved while it runs, nor have its memory saved.
+    /// Returns why the device prevents live migration and saving the VM's memory, if it does.
     pub(super) fn migration_blocker(&self) -> Option<String> {
         match self {
             Device::FileSystem(directory) => Some(format!("host directory {} is shared with it", directory.name)),
@@ -187,12 +188,12 @@ impl Device {
 }
 
 impl Plugged {
-    /// What QEMU calls the device.
+    /// QEMU's id of the device.
     pub(crate) fn id(&self) -> String {
         format!("dev-{}", self.backend())
     }
 
-    /// What QEMU calls the host's side of the device.
+    /// QEMU's id of the device's backend on the host.
     pub(crate) fn backend(&self) -> String {
         match &self.device {
             Device::Interface(Interface { bus: NicBus::Usb, .. }) => format!("usbnic{}", self.place),
@@ -242,7 +243,7 @@ impl Plugged {
         }
     }
 
-    /// Where QEMU has the disk. That on virtio-blk is a part of the device.
+    /// QEMU's id or path of the disk. A virtio-blk disk is a child of its PCI device.
     pub(crate) fn disk(&self) -> String {
         match &self.device {
             Device::Drive(drive) if drive.io.bus == DiskBus::VirtioBlk => {
@@ -270,7 +271,8 @@ impl Plugged {
             }
             Device::Drive(drive) => {
                 let layers = setup.layers.filter(|chain| chain.directory == drive.path);
-                let nodes = match (layers, setup.remote_root.filter(|_| drive.name == ROOT)) {
+                let remote = if drive.name == ROOT { setup.remote_root } else { None };
+                let nodes = match (layers, remote) {
                     (Some(chain), _) => {
                         let (nodes, top) = chain.nodes(true, drive.cache());
                         nodes.into_iter().chain([drive.node_on(top.into())]).collect()
@@ -306,7 +308,7 @@ impl Plugged {
     }
 }
 
-/// What places are counted in.
+/// A kind of controller. Positions of devices are numbered separately for each kind.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum Row {
     /// PCIe ports.

@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 
 use basalt_driver::{Disk, Error, Medium, RemoteDisk, Vm};
 use basalt_layers::{Cache, Chain};
-use basalt_model::device::{DiskBus, DiskCache, DiskIo, DiskLimits, not_raw};
+use basalt_model::device::{DiskBus, DiskCache, DiskIo, DiskLimits, non_raw_image_error};
 use basalt_runtime::{block_in_place, fs};
 use basalt_vm::agent::cd;
 use basalt_vm::disk;
@@ -54,12 +54,13 @@ impl Drive {
         drive.map_err(|error| Error::Host(format!("root disk {}: {error}", path.display())))
     }
 
-    /// The layers that are listed for it now, if it consists of layers.
+    /// Returns the current layers of the disk; `None` if it is not layered.
     pub(crate) fn layers(&self) -> io::Result<Option<Chain>> {
         fs::is_dir(&self.path).then(|| Chain::read(&self.path)).transpose()
     }
 
-    /// Its description, if QEMU opens it with a client of its own. Users choose the paths of other disks than the root disk.
+    /// Returns the description of a root disk that QEMU opens with its own client. Other disks are never remote,
+    /// because users choose their paths.
     pub(crate) fn remote(&self) -> io::Result<Option<RemoteDisk>> {
         if self.name == ROOT { RemoteDisk::read(&self.path) } else { Ok(None) }
     }
@@ -91,7 +92,7 @@ impl Drive {
             return Err(Error::Unsupported(format!("device {device}: only the root disk can have this name")));
         }
         let ends_in = |wanted: &str| disk.source.extension().is_some_and(|ending| ending.eq_ignore_ascii_case(wanted));
-        if let Some(why) = not_raw(&disk.source) {
+        if let Some(why) = non_raw_image_error(&disk.source) {
             return Err(Error::Unsupported(format!("device {device}: {why}")));
         }
         let medium = if revision > 0 && ends_in("iso") { Medium::Cd } else { disk.medium };
@@ -127,8 +128,8 @@ impl Drive {
         })
     }
 
-    /// Whether a guest that has one of the two need not lose it for the other. It never loses its root disk, nor one that
-    /// may only be shared from now on.
+    /// Whether changing from one disk to the other needs no unplugging. The root disk is never unplugged, nor is a disk
+    /// that only becomes shared.
     pub(super) fn is_same(&self, other: &Self) -> bool {
         let what = |drive: &Self| (drive.path.clone(), drive.readonly, drive.medium == Medium::Cd);
         self.name == other.name && (self.name == ROOT || what(self) == what(other))
@@ -155,7 +156,7 @@ impl Drive {
         Ok(Drive { limits, io, direct: self.direct && io.cache == DiskCache::None, ..self })
     }
 
-    /// Opens the disk for a running QEMU, which takes only a file that was opened as it would open it itself.
+    /// Opens the disk for a running QEMU, which accepts a descriptor only with the flags that it would use itself.
     pub(crate) fn open(&self) -> io::Result<File> {
         block_in_place(|| {
             let flags = if self.direct { OFlag::O_DIRECT } else { OFlag::empty() };
@@ -163,7 +164,7 @@ impl Drive {
         })
     }
 
-    /// The host's side. QEMU opens the disk as `filename`.
+    /// Returns the block node of the disk, which QEMU opens as `filename`.
     pub(crate) fn node(&self, filename: &str) -> Value {
         let mut file = self.cache().file(filename);
         file["discard"] = "unmap".into();
@@ -171,13 +172,13 @@ impl Drive {
             file["driver"] = "host_device".into();
         }
         if self.medium == Medium::Shared {
-            // By itself, QEMU would keep other VMs away.
+            // QEMU's file lock would keep other VMs from opening the disk.
             file["locking"] = "off".into();
         }
         self.node_on(file)
     }
 
-    /// The node with the disk's name, on another one: the options of that, or its name.
+    /// Returns the raw node that has the disk's name. `file` is the node below it: its options, or its name.
     pub(crate) fn node_on(&self, file: Value) -> Value {
         let mut node = json!({
             "driver": "raw", "node-name": self.id(), "read-only": self.readonly, "discard": "unmap",
@@ -187,7 +188,7 @@ impl Drive {
         node
     }
 
-    /// The device that the guest sees, in this place, without its names.
+    /// Returns the guest-visible device at this position, without its id and backend.
     pub(super) fn frontend(&self, place: usize) -> Value {
         let id = self.id();
         let scsi = match self.medium {

@@ -12,7 +12,7 @@ use std::collections::BTreeSet;
 use basalt_driver::Vm;
 use basalt_model::cpu::CpuModel;
 
-use super::processor::{Processor, letters};
+use super::processor::{Processor, normalized_flag};
 use crate::expansion::{Expander, Features};
 
 /// Enlightenments that speed up Windows and can be migrated. `hv-passthrough` would add those for debugging.
@@ -24,9 +24,9 @@ const COUNTERS: [&str; 6] = [PMU, "arch-lbr", "full-width-write", "pdcm", "perfc
 /// The features for nested virtualization.
 const NESTING: [&str; 2] = ["svm", "vmx"];
 /// Every x86-64 processor has at least this many bytes of physical addresses.
-const LEAST_ADDRESSES: u64 = 1 << 36;
+const MIN_ADDRESS_SPACE: u64 = 1 << 36;
 
-/// What this host can give to a VM.
+/// The CPU features that this host can give to a VM.
 #[derive(Debug, Clone)]
 pub(crate) struct HostCpu {
     /// As the kernel describes it.
@@ -65,9 +65,9 @@ impl HostCpu {
         NESTING.into_iter().find(|name| self.model.features.contains(*name))
     }
 
-    /// Returns what is recorded of the processor of a VM that boots here, and had this one `before`.
+    /// Returns the processor to record for a VM that boots here, and whose recorded processor was `before`.
     pub(crate) fn record(&self, before: Processor, vm: &Vm) -> Processor {
-        let needed = self.nesting().filter(|_| vm.nested);
+        let needed = if vm.nested { self.nesting() } else { None };
         before.with_features(&self.processor, &self.model.features, needed)
     }
 
@@ -85,7 +85,9 @@ impl HostCpu {
     ) -> Result<CpuModel, String> {
         let flags = &vm.cpu_baseline.flags;
         let common = vm.cpu_baseline.common.as_ref();
-        let asked = |name: &str| flags.iter().find(|(flag, _)| letters(flag) == letters(name)).map(|(_, on)| *on);
+        let asked = |name: &str| {
+            flags.iter().find(|(flag, _)| normalized_flag(flag) == normalized_flag(name)).map(|(_, on)| *on)
+        };
         let is_kept = |name: &&String| {
             let is_defined = defined.is_none_or(|defined| defined.get(*name) == Some(&true));
             let is_wanted = asked(name).unwrap_or(is_virtual(name) || own.has_feature(name));
@@ -101,13 +103,13 @@ impl HostCpu {
         if is_limited && !wants_counters || !features.contains(PMU) {
             features.retain(|name| !COUNTERS.contains(&name.as_str()));
         }
-        let has: BTreeSet<String> = features.iter().map(|name| letters(name)).collect();
-        let is_missing = |name: &str| !has.contains(&letters(name)) && !is_enlightenment(name);
+        let has: BTreeSet<String> = features.iter().map(|name| normalized_flag(name)).collect();
+        let is_missing = |name: &str| !has.contains(&normalized_flag(name)) && !is_enlightenment(name);
         if let Some((name, _)) = flags.iter().find(|(name, on)| **on && is_missing(name)) {
             return Err(format!("not all members can give {name} to a VM that may be migrated: remove that flag"));
         }
         // A member whose addresses are too narrow for the VM's memory could not take it anyway.
-        let needed = (memory.saturating_mul(2).max(LEAST_ADDRESSES) - 1).ilog2() + 1;
+        let needed = (memory.saturating_mul(2).max(MIN_ADDRESS_SPACE) - 1).ilog2() + 1;
         let shared = common.map_or(u32::MAX, |common| common.address_bits.max(needed));
         Ok(CpuModel {
             features,

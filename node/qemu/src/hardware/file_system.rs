@@ -41,7 +41,7 @@ impl FileSystem {
         Ok(FileSystem { name: device.clone(), source, path: path.to_owned(), readonly: disk.readonly })
     }
 
-    /// What the guest sees as its source.
+    /// The mount tag, which the guest uses as the source of the mount.
     pub(crate) fn tag(&self) -> String {
         guest_name(&self.name)
     }
@@ -51,7 +51,7 @@ impl FileSystem {
         self.name == other.name || self.path == other.path
     }
 
-    /// The device that the guest sees, without its names and its place.
+    /// Returns the guest-visible device, without its id, backend and port.
     pub(super) fn frontend(&self) -> Value {
         json!({ "driver": "vhost-user-fs-pci", "tag": self.tag() })
     }

@@ -18,51 +18,51 @@ use serde_json::json;
 use super::Setup;
 use super::arguments::{Arguments, memory_backend};
 
-/// The device for more memory, and the memory behind it.
+/// The id of the virtio-mem device and of its memory backend.
 pub(crate) const MORE_MEMORY: &str = "more-memory";
 /// Guests take and return memory in multiples of this.
 const BLOCK: u64 = 2 << 20;
 /// Linux manages memory in multiples of this.
 const SECTION: u64 = 128 << 20;
 /// VMs with less memory get no more while they run: Linux would reserve 64 MiB for devices that cannot address it.
-const LEAST_MEMORY: u64 = 1 << 30;
-/// How much a VM can get, as a multiple of what it starts with. What Linux needs to manage new memory, it takes from that.
-const GROWTH: u64 = 3;
-/// Addresses that are left for devices, and for gaps before them.
-const DEVICES: u64 = 64 << 30;
-/// The most slots for processors that a VM gets by itself.
-const PROCESSORS: u32 = 64;
+const MIN_MEMORY: u64 = 1 << 30;
+/// Maximum additional memory, as a multiple of the boot memory, from which Linux takes the metadata for new pages.
+const MAX_GROWTH_FACTOR: u64 = 3;
+/// Bytes of physical address space that are left for devices, and for the gaps before them.
+const DEVICE_ADDRESS_SPACE: u64 = 64 << 30;
+/// Maximum number of CPU slots, unless `limits.cpu` asks for more.
+const MAX_DEFAULT_SLOTS: u32 = 64;
 
 /// The limits within which a running VM can grow.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Headroom {
-    /// The most processors that it can have.
+    /// Maximum number of CPUs.
     pub(crate) processors: u32,
-    /// The most memory that it can have besides that of its start, in bytes.
+    /// Maximum memory in addition to the boot memory, in bytes.
     pub(crate) memory: u64,
 }
 
 /// How many slots for processors a VM gets on this host.
 pub(crate) fn processor_slots_here() -> u32 {
     let processors = basalt_runtime::block_in_place(std::thread::available_parallelism).map_or(1, |count| count.get());
-    u32::try_from(processors).unwrap_or(u32::MAX).min(PROCESSORS)
+    u32::try_from(processors).unwrap_or(u32::MAX).min(MAX_DEFAULT_SLOTS)
 }
 
-/// How many slots for processors a VM starts with if it had `before`. More than any VM gets by itself come from its
-/// limit at that time. With hundreds, firmware takes minutes, so they do not outlast that limit.
+/// Returns the number of CPU slots for a VM that had `before`. A number above the default maximum came from an earlier
+/// `limits.cpu`, and is not kept: with hundreds of slots, the firmware takes minutes.
 pub(crate) fn processor_slots(before: u32, processors: u32) -> u32 {
-    let kept = if before > PROCESSORS { processor_slots_here() } else { before };
+    let kept = if before > MAX_DEFAULT_SLOTS { processor_slots_here() } else { before };
     kept.max(processors)
 }
 
 impl Headroom {
-    /// That of a VM that has `processors` slots, and starts with `memory` bytes. Its physical addresses have
-    /// `address_bits`; `None` if it is emulated.
+    /// Returns the headroom of a VM with `processors` slots and `memory` bytes of boot memory. `address_bits` is the
+    /// width of its physical addresses; `None` if it is emulated.
     pub(crate) fn at_start(processors: u32, memory: u64, address_bits: Option<u32>) -> Self {
         let Some(address_bits) = address_bits else { return Headroom { processors, memory: 0 } };
         let addresses = 1_u64.checked_shl(address_bits).unwrap_or(u64::MAX);
-        let free = addresses.saturating_sub(DEVICES).saturating_sub(memory);
-        let more = if memory < LEAST_MEMORY { 0 } else { memory.saturating_mul(GROWTH).min(free) };
+        let free = addresses.saturating_sub(DEVICE_ADDRESS_SPACE).saturating_sub(memory);
+        let more = if memory < MIN_MEMORY { 0 } else { memory.saturating_mul(MAX_GROWTH_FACTOR).min(free) };
         Headroom { processors, memory: more / SECTION * SECTION }
     }
 
@@ -78,7 +78,7 @@ impl Headroom {
         }
         let mut backend = memory_backend(MORE_MEMORY, self.memory, setup);
         if !setup.devices.shares_memory() {
-            // The kernel would count all of it as in use, and refuse more than the host has.
+            // Otherwise the kernel would count the whole headroom as committed, and refuse more than the host has.
             backend["reserve"] = false.into();
         }
         out.option("-object", backend.to_string());

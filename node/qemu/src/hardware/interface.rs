@@ -9,10 +9,10 @@ use serde_json::{Value, json};
 
 /// Where it exists, the kernel moves packets without QEMU.
 pub(crate) const VHOST: &str = "/dev/vhost-net";
-/// The kernel's limit for a tap.
+/// The kernel's limit on the queues of a tap.
 const MAX_QUEUES: u32 = 256;
 
-/// An interface with everything it is made from.
+/// A network interface of a VM, with all settings needed to create it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Interface {
     /// Name of the device in the instance's configuration.
@@ -52,15 +52,15 @@ impl Interface {
     /// The interface with its settings in the VM's configuration, as a VM of this revision has it.
     pub(super) fn set_up_for(self, vm: &Vm, revision: u32) -> Self {
         let bus = vm.nic_buses.get(&self.name).copied().unwrap_or_default();
-        // A userspace switch reads only one.
+        // A userspace switch reads only one queue.
         let has_one = bus != NicBus::Virtio || !self.registration.is_empty() || revision == 0;
         let more_queues = if has_one { 0 } else { vm.processors.clamp(1, MAX_QUEUES) - 1 };
         Interface { bus, more_queues, ..self }
     }
 
-    /// Whether a guest that has one of the two need not lose it for the other. On a logical network, the MTU follows
-    /// from the host's links, and the registration from its switch. Both may change without the user, and are guesses
-    /// while the switch is unreachable, so they wait for the next start.
+    /// Whether changing from one interface to the other needs no unplugging. On a logical network, the MTU follows from
+    /// the host's links, and the registration from its switch. Both may change without the user, and are guesses while
+    /// the switch is unreachable, so they wait for the next start.
     pub(super) fn is_same(&self, other: &Self) -> bool {
         // The queues are for the processors that the VM was started with.
         let other = &Interface { more_queues: self.more_queues, ..other.clone() };
@@ -72,7 +72,7 @@ impl Interface {
         *self == Interface { mtu: self.mtu, registration: registration.clone(), ..other.clone() }
     }
 
-    /// The device that the guest sees, in this place, without its names.
+    /// Returns the guest-visible device at this position, without its id and backend.
     pub(super) fn frontend(&self, place: usize) -> Value {
         let mac = self.mac.to_string();
         let port = format!("port{place}");
@@ -82,7 +82,7 @@ impl Interface {
             NicBus::E1000 => card("e1000"),
             NicBus::E1000e => {
                 let mut device = card("e1000e");
-                // QEMU then computes checksums and cuts segments itself, which a userspace switch does not do.
+                // QEMU then does the checksums and segmentation, which a userspace switch does not do.
                 device["disable_vnet_hdr"] = u8::from(!self.registration.is_empty()).into();
                 device
             }

@@ -1,4 +1,4 @@
-//! Where devices are in a VM.
+//! The positions of devices on the buses of a VM.
 
 use super::device::Row;
 use std::collections::BTreeMap;
@@ -16,13 +16,13 @@ use super::{Device, Drive, FileSystem, Headroom, Interface, Plugged};
 
 /// The port of the first interface; other fixed devices are at those before it.
 const FIRST_INTERFACE: usize = 4;
-/// Ports that a VM has beyond those for its first devices.
+/// Number of spare PCIe ports for hot-plugging.
 const FREE_PORTS: usize = 4;
-/// No port or LUN that is recorded lies beyond this: the record may be from elsewhere.
+/// Highest valid port or LUN. Recorded positions are checked against it, because the record may have been imported.
 const LAST_PLACE: usize = 127;
-/// Revision of what VMs get if nobody asks for something else. They keep that of their first start. From 1 on, images
-/// whose names end in `.iso` are CDs, interfaces have a queue for each processor, and Windows has the time of the host's zone.
-/// From 2 on, emulated VMs have [`Devices::standard_vga`].
+/// Revision of the default hardware. A VM keeps the revision of its first start. From 1 on, images whose names end in
+/// `.iso` are CDs, interfaces have a queue for each processor, and the clock of Windows uses the host's time zone. From
+/// 2 on, emulated VMs have [`Devices::standard_vga`].
 const REVISION: u32 = 2;
 
 /// Where a VM has its devices. They keep their places from one start to the next.
@@ -46,7 +46,7 @@ pub(crate) struct Devices {
     /// Number of PCIe ports that the VM was started with.
     pub(crate) ports: usize,
     pub(crate) plugged: Vec<Plugged>,
-    /// Those that QEMU refused in place of others, each with the error.
+    /// Replacement devices that QEMU refused to hot-plug, each with the error.
     #[serde(default)]
     pub(crate) refused: Vec<(Device, String)>,
     #[serde(default)]
@@ -57,7 +57,7 @@ pub(crate) struct Devices {
     /// Whether the VM has a watchdog, also on the board.
     #[serde(default)]
     pub(crate) watchdog: bool,
-    /// Whether it has an IOMMU there.
+    /// Whether the VM has an IOMMU.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(crate) iommu: bool,
     /// `None` if its hardware was recorded without any.
@@ -80,7 +80,7 @@ pub(crate) struct Devices {
     pub(crate) standard_vga: bool,
 }
 
-/// Those of a new VM.
+/// The positions for a new VM.
 impl Default for Places {
     fn default() -> Self {
         Places { ports: 0, devices: BTreeMap::new(), rows: BTreeMap::new(), revision: REVISION }
@@ -88,11 +88,14 @@ impl Default for Places {
 }
 
 impl Places {
-    /// Where a device was, if it can be there now: it may have been something else then.
+    /// Returns the recorded position of a device, if it is still valid: the device may have changed its type or bus.
     fn place_of(&self, device: &Device) -> Option<usize> {
         let row = self.rows.get(device.name()).copied().unwrap_or(usual_row(device));
-        let place = self.devices.get(device.name()).copied().filter(|_| row == device.row())?;
-        possible(device).contains(&place).then_some(place)
+        if row != device.row() {
+            return None;
+        }
+        let place = *self.devices.get(device.name())?;
+        possible_places(device).contains(&place).then_some(place)
     }
 }
 
@@ -106,7 +109,7 @@ fn usual_row(device: &Device) -> Row {
 }
 
 /// The places that a device can have in its row.
-fn possible(device: &Device) -> RangeInclusive<usize> {
+fn possible_places(device: &Device) -> RangeInclusive<usize> {
     match (device.row(), device) {
         (Row::Port, Device::Interface(_)) => FIRST_INTERFACE..=LAST_PLACE,
         (Row::Port, _) => FIRST_INTERFACE + 1..=LAST_PLACE,
@@ -117,13 +120,14 @@ fn possible(device: &Device) -> RangeInclusive<usize> {
 }
 
 impl Devices {
-    /// Those that a new VM starts with.
+    /// Places the devices of a new VM.
     #[cfg(test)]
     pub(crate) fn at_start(all: Vec<Device>) -> Self {
         Devices::at_next_start(all, &Places::default())
     }
 
-    /// Those that a VM starts with. Each has the place that it had `before`; then new ones get the first that are free.
+    /// Places the devices for a boot. Each keeps the position that it had `before`; new ones get the first free
+    /// positions.
     pub(crate) fn at_next_start(all: Vec<Device>, before: &Places) -> Self {
         let ports = FIRST_INTERFACE + all.iter().filter(|device| device.row() == Row::Port).count() + FREE_PORTS;
         let ports = ports.max(before.ports.min(LAST_PLACE));
@@ -143,7 +147,7 @@ impl Devices {
         };
         let (old, mut new): (Vec<_>, Vec<_>) =
             all.into_iter().map(|device| (before.place_of(&device), device)).partition(|(place, _)| place.is_some());
-        // Systems name interfaces by their ports, which do not depend on how disks are connected.
+        // Place disks last: guests name interfaces by their ports, which must not depend on the buses of disks.
         new.sort_by_key(|(_, device)| device.row() == Row::Port && matches!(device, Device::Drive(_)));
         for (place, device) in old.into_iter().chain(new) {
             let place = place.filter(|place| devices.is_free(*place, &device));
@@ -156,15 +160,16 @@ impl Devices {
         devices
     }
 
-    /// Where they are.
+    /// Returns the positions to record.
     pub(crate) fn places(&self) -> Places {
-        let devices = self.plugged.iter().map(|held| (held.device.name().to_owned(), held.place)).collect();
-        let unusual = self.plugged.iter().map(|held| &held.device).filter(|device| device.row() != usual_row(device));
+        let devices = self.plugged.iter().map(|attached| (attached.device.name().to_owned(), attached.place)).collect();
+        let unusual =
+            self.plugged.iter().map(|attached| &attached.device).filter(|device| device.row() != usual_row(device));
         let rows = unusual.map(|device| (device.name().to_owned(), device.row())).collect();
         Places { ports: self.ports, devices, rows, revision: self.revision }
     }
 
-    /// Those of a VM that was started elsewhere, each in the same place. `own` are the devices that it has here.
+    /// Places the devices of an incoming VM as they are on the source. `own` are its configured devices on this host.
     ///
     /// # Errors
     /// The VM has other devices than its configuration says.
@@ -189,7 +194,7 @@ impl Devices {
 
     /// The first free place for a device. The VM may not have the port: see [`Devices::has_place`].
     pub(crate) fn free_place(&self, device: &Device) -> usize {
-        let mut place = *possible(device).start();
+        let mut place = *possible_places(device).start();
         while !self.is_free(place, device) {
             place += 1;
         }
@@ -197,22 +202,22 @@ impl Devices {
     }
 
     fn is_free(&self, place: usize, device: &Device) -> bool {
-        !self.plugged.iter().any(|held| held.place == place && held.device.row() == device.row())
+        !self.plugged.iter().any(|attached| attached.place == place && attached.device.row() == device.row())
     }
 
     /// Whether the VM has the place of a device.
     pub(crate) fn has_place(&self, plugged: &Plugged) -> bool {
         let is_there = plugged.device.row() != Row::Port || plugged.place < self.ports;
-        is_there && possible(&plugged.device).contains(&plugged.place)
+        is_there && possible_places(&plugged.device).contains(&plugged.place)
     }
 
     /// Checks that a VM has a place for each device that it will start with.
     pub(crate) fn check_places(&self) -> Result<(), Error> {
-        let Some(Plugged { device, .. }) = self.plugged.iter().find(|held| !self.has_place(held)) else {
+        let Some(Plugged { device, .. }) = self.plugged.iter().find(|attached| !self.has_place(attached)) else {
             return Ok(());
         };
         let name = device.name();
-        let most = possible(device).count();
+        let most = possible_places(device).count();
         Err(Error::Unsupported(format!(
             "device {name}: a VM has at most {most} devices on this bus: choose another one"
         )))
@@ -237,11 +242,11 @@ impl Devices {
     /// Why the VM can neither be moved while it runs, nor have its memory saved.
     pub(crate) fn migration_blocker(&self) -> Option<String> {
         let tpm = self.tpm.as_ref().map(|name| UnsavableDevice::TPM.reason(name));
-        self.plugged.iter().find_map(|held| held.device.migration_blocker()).or(tpm)
+        self.plugged.iter().find_map(|attached| attached.device.migration_blocker()).or(tpm)
     }
 
-    /// The TPM change that is deferred until a running VM's next start, given the `wanted` TPM.
-    pub(crate) fn tpm_waits(&self, wanted: Option<&String>) -> Option<String> {
+    /// Returns a message if the `wanted` TPM differs from the VM's, a change that waits for the next start.
+    pub(crate) fn deferred_tpm_change(&self, wanted: Option<&String>) -> Option<String> {
         match (&self.tpm, wanted) {
             (None, Some(name)) => Some(format!("device {name}: the VM gets its TPM at its next start")),
             (Some(name), None) => Some(format!("device {name}: the VM loses its TPM at its next start")),
@@ -250,14 +255,14 @@ impl Devices {
     }
 
     pub(crate) fn root(&self) -> Option<&Drive> {
-        self.plugged.iter().find_map(|held| match &held.device {
+        self.plugged.iter().find_map(|attached| match &attached.device {
             Device::Drive(drive) if drive.name == ROOT => Some(drive),
             Device::Drive(_) | Device::Interface(_) | Device::FileSystem(_) | Device::Pci(_) | Device::Usb(_) => None,
         })
     }
 
     pub(crate) fn interfaces(&self) -> Vec<&Interface> {
-        let interfaces = self.plugged.iter().filter_map(|held| match &held.device {
+        let interfaces = self.plugged.iter().filter_map(|attached| match &attached.device {
             Device::Interface(interface) => Some(interface),
             Device::Drive(_) | Device::FileSystem(_) | Device::Pci(_) | Device::Usb(_) => None,
         });
@@ -266,8 +271,8 @@ impl Devices {
 
     /// The directories of the host, each with its port.
     pub(crate) fn file_systems(&self) -> Vec<(usize, &FileSystem)> {
-        let directories = self.plugged.iter().filter_map(|held| match &held.device {
-            Device::FileSystem(directory) => Some((held.place, directory)),
+        let directories = self.plugged.iter().filter_map(|attached| match &attached.device {
+            Device::FileSystem(directory) => Some((attached.place, directory)),
             Device::Interface(_) | Device::Drive(_) | Device::Pci(_) | Device::Usb(_) => None,
         });
         directories.collect()

@@ -15,7 +15,7 @@ use serde::{Deserialize, Serialize};
 
 /// Flags that do not distinguish processors. KVM provides some of them everywhere. Others come with microcode updates
 /// and protect the VM.
-const COMMON: [&str; 14] = [
+const COMMON_FLAGS: [&str; 14] = [
     "amd_psfd",
     "arat",
     "arch_capabilities",
@@ -82,8 +82,8 @@ impl Processor {
         }
     }
 
-    /// The processor of a VM that starts on a host with the one `here`: that which it had `before`, unless another
-    /// company has made it. `None` if its code is emulated.
+    /// Returns the processor of a VM that starts on a host with the processor `here`: the one it had `before`, unless
+    /// the vendor differs. `None` if the VM was always emulated.
     pub(crate) fn at_next_start(before: Option<Self>, here: Option<Self>) -> Option<Self> {
         match (before, here) {
             (Some(before), Some(here)) if before.vendor != here.vendor => Some(here),
@@ -99,8 +99,8 @@ impl Processor {
     /// Says what a VM on `self` would miss on `other`, by the kernel's flags. Those that are not among QEMU's `names` never
     /// reach a VM, and vary with the kernel and the firmware.
     pub(crate) fn missing(&self, other: &Self, names: &BTreeSet<String>) -> Option<String> {
-        let known: BTreeSet<String> = names.iter().map(|name| letters(name)).collect();
-        let seen = self.flags.iter().filter(|flag| known.contains(&letters(flag))).cloned().collect();
+        let known: BTreeSet<String> = names.iter().map(|name| normalized_flag(name)).collect();
+        let seen = self.flags.iter().filter(|flag| known.contains(&normalized_flag(flag))).cloned().collect();
         self.with(seen).missing(&other.with(other.flags.clone()))
     }
 
@@ -115,17 +115,17 @@ impl Processor {
             return self;
         }
         let hidden = self.hidden(here);
-        let features = offered.iter().filter(|name| !hidden.contains(&letters(name))).cloned().collect();
+        let features = offered.iter().filter(|name| !hidden.contains(&normalized_flag(name))).cloned().collect();
         Processor { features: Some(features), ..self }
     }
 
     /// Whether a VM with this processor may have a feature, by QEMU's name.
     pub(crate) fn has_feature(&self, name: &str) -> bool {
         self.features.as_ref().is_none_or(|own| own.contains(name))
-            || COMMON.iter().any(|flag| letters(flag) == letters(name))
+            || COMMON_FLAGS.iter().any(|flag| normalized_flag(flag) == normalized_flag(name))
     }
 
-    /// What a VM with this processor has of it on a host with the one `here`.
+    /// Returns this processor, limited to the flags and the address width of the host's processor `here`.
     pub(crate) fn on(&self, here: &Self) -> Self {
         let flags = here.flags.iter().filter(|flag| self.shows(flag)).cloned().collect();
         let address_bits = match self.address_bits {
@@ -142,46 +142,48 @@ impl Processor {
 
     /// Whether a VM with this processor sees a flag of its host.
     fn shows(&self, flag: &str) -> bool {
-        // Without any flags, the host could not be asked for them.
-        self.flags.is_empty() || self.flags.contains(flag) || COMMON.contains(&flag)
+        // An empty set means that the host's flags could not be read.
+        self.flags.is_empty() || self.flags.contains(flag) || COMMON_FLAGS.contains(&flag)
     }
 
-    /// The [`letters`] of the flags of a host with the processor `here` that a VM with this one must not see.
+    /// The [`normalized_flag`] of the flags of a host with the processor `here` that a VM with this one must not see.
     fn hidden(&self, here: &Self) -> BTreeSet<String> {
-        here.flags.iter().filter(|flag| !self.shows(flag)).map(|flag| letters(flag)).collect()
+        here.flags.iter().filter(|flag| !self.shows(flag)).map(|flag| normalized_flag(flag)).collect()
     }
 
     /// Options for QEMU that give the processor `here` the model of this one.
     pub(crate) fn identity(&self, here: &Self) -> String {
-        let Some(Model { family, number, stepping, name }) = self.model.as_ref().filter(|_| self.model != here.model)
-        else {
+        if self.model == here.model {
+            return String::new();
+        }
+        let Some(Model { family, number, stepping, name }) = &self.model else {
             return String::new();
         };
         let mut options = format!(",family={family},model={number},stepping={stepping}");
-        // A comma would end it, whatever follows.
+        // A comma would end the option's value, and cannot be escaped.
         if !name.is_empty() && !name.contains(',') {
             options += &format!(",model-id={name}");
         }
         options
     }
 
-    /// Options for QEMU that make this processor of the one `here`, for a VM that an earlier release has booted. `names`
-    /// are those of the flags that QEMU knows: a VM sees no others.
+    /// Returns the `-cpu` options that turn the host's processor `here` into this one, for a VM that an earlier release
+    /// booted. `names` are the flags that QEMU knows: a VM sees no others.
     pub(crate) fn options(&self, here: &Self, names: &BTreeSet<String>) -> String {
         let mut options = self.identity(here);
         if (1..here.address_bits).contains(&self.address_bits) {
             options += &format!(",host-phys-bits-limit={}", self.address_bits);
         }
         let hidden = self.hidden(here);
-        for name in names.iter().filter(|name| hidden.contains(&letters(name))) {
+        for name in names.iter().filter(|name| hidden.contains(&normalized_flag(name))) {
             options += &format!(",{name}=off");
         }
         options
     }
 }
 
-/// The name of a flag without what QEMU and the kernel write differently, as in `sse4.1` and `sse4_1`.
-pub(super) fn letters(flag: &str) -> String {
+/// Returns a flag's name without punctuation, in which QEMU and the kernel differ, as in `sse4.1` and `sse4_1`.
+pub(super) fn normalized_flag(flag: &str) -> String {
     flag.chars().filter(char::is_ascii_alphanumeric).collect()
 }
 

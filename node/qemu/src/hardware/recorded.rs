@@ -16,17 +16,17 @@ use super::place::Places;
 use super::processor::Processor;
 
 /// What QEMU calls its newest machine type of the kind that we use.
-pub(crate) const NEWEST: &str = "q35";
+pub(crate) const NEWEST_BOARD: &str = "q35";
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Recorded {
     /// The value of `hardware.version` that it belongs to.
     pub(crate) version: Option<String>,
-    /// What QEMU calls the machine type. Its version is part of that, unless the VM has never started.
+    /// QEMU's machine type. It includes the version, unless the VM has never started.
     pub(crate) board: String,
     /// `None` if its code was always emulated.
     pub(crate) processor: Option<Processor>,
-    /// What it started with last: see [`crate::firmware::record`]. `None` if that is not known.
+    /// The firmware of the last start: see [`crate::firmware::record`]. `None` if it is not known.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) firmware: Option<String>,
     /// Number of processor slots. `None` if the VM has neither free slots nor devices for memory hotplug and crash
@@ -41,7 +41,7 @@ impl Recorded {
     pub(crate) fn new(version: Option<String>) -> Self {
         Recorded {
             version,
-            board: NEWEST.to_owned(),
+            board: NEWEST_BOARD.to_owned(),
             processor: None,
             processor_slots: None,
             firmware: None,
@@ -54,7 +54,7 @@ impl Recorded {
         Recorded::read(&vm.state, vm.hardware_version.as_deref())
     }
 
-    /// The same, from its directory.
+    /// Like [`Self::of`], given the VM's state directory and its `hardware.version`.
     pub(crate) fn read(state: &Path, version: Option<&str>) -> io::Result<Option<Self>> {
         Ok(Recorded::last(state)?.filter(|last| last.version.as_deref() == version))
     }

@@ -11,15 +11,20 @@ use super::drive::ROOT;
 use super::{Device, Devices, Drive, Interface, Plugged};
 
 impl Devices {
-    /// Those of a VM whose memory was saved, each in the same place. `own` are the devices of its configuration now. The
-    /// directory of its own volume was called `then`, and is called `now`.
+    /// Places the devices of a VM as they were when its memory was saved. `own` are its configured devices now. The
+    /// directory of its root volume was `old_volume`, and is `new_volume` now.
     ///
     /// # Errors
-    /// One was removed since then, or is another disk.
-    pub(crate) fn as_saved(saved: &Self, mut own: Vec<Device>, (then, now): (&Path, &Path)) -> Result<Self, Error> {
+    /// A device was removed since then, or a disk was replaced.
+    pub(crate) fn as_saved(
+        saved: &Self,
+        mut own: Vec<Device>,
+        old_volume: &Path,
+        new_volume: &Path,
+    ) -> Result<Self, Error> {
         let is_same_file = |own: &Path, known: &Path| {
             own == known
-                || own.strip_prefix(now).is_ok_and(|rest| known.strip_prefix(then) == Ok(rest))
+                || own.strip_prefix(new_volume).is_ok_and(|rest| known.strip_prefix(old_volume) == Ok(rest))
                 || from_volume_id(own).is_some_and(|rest| from_volume_id(known) == Some(rest))
         };
         let mut plugged = Vec::new();
@@ -43,14 +48,14 @@ fn from_volume_id(path: &Path) -> Option<&Path> {
     path.strip_prefix(path.ancestors().find(is_id)?.parent()?).ok()
 }
 
-/// Returns a device as a VM remembers it. `None` if it remembers another one.
+/// Returns the device `own` with the settings that it had when the VM was saved. `None` if it is a different device.
 fn known_as(own: Device, known: &Device, is_same_file: impl Fn(&Path, &Path) -> bool) -> Option<Device> {
     match (own.seen_as(known), known) {
-        // A copy has other addresses.
+        // A copy of an instance has other MAC addresses.
         (Device::Interface(own), Device::Interface(known)) => {
             Some(Device::Interface(Interface { mac: known.mac, mtu: known.mtu, ..own }))
         }
-        // Its root disk comes with the memory, wherever it lies now.
+        // The root disk is stored with the memory, so it matches whatever its path is now.
         (Device::Drive(own), Device::Drive(known)) if own.name == ROOT || is_same_file(&own.path, &known.path) => {
             Some(Device::Drive(Drive { size: known.size, readonly: known.readonly, ..own }))
         }
@@ -101,9 +106,9 @@ mod tests {
             Devices::at_start(vec![drive("root", "/a", 1), drive("cd", "/cd", 1), interface("eth0", "tap1", 1)]);
         let own = || vec![drive("root", "/b", 2), interface("eth1", "tap3", 3), interface("eth0", "tap2", 2)];
         let with_cd = |path: &str| own().into_iter().chain([drive("cd", path, 1)]).collect();
-        let as_saved = |own: Vec<Device>| Devices::as_saved(&saved, own, (Path::new("/v/a"), Path::new("/v/b")));
+        let as_saved = |own: Vec<Device>| Devices::as_saved(&saved, own, Path::new("/v/a"), Path::new("/v/b"));
         let found = as_saved(with_cd("/cd")).unwrap();
-        let devices: Vec<Device> = found.plugged.iter().map(|held| held.device.clone()).collect();
+        let devices: Vec<Device> = found.plugged.iter().map(|attached| attached.device.clone()).collect();
         assert_eq!(devices, [drive("root", "/b", 1), drive("cd", "/cd", 1), interface("eth0", "tap2", 1)]);
         assert_eq!((found.places(), found.ports), (saved.places(), saved.ports));
         // The VM finds its disk where it was, and learns of the other bus at its next start.
@@ -122,7 +127,7 @@ mod tests {
     fn a_storage_volume_is_the_same_on_another_member() {
         let cd = |pool: &str, id: u128| vec![drive("cd", &format!("{pool}/{}/root.img", Uuid::from_u128(id)), 1)];
         let saved = Devices::at_start(cd("/srv/pool/instances", 1));
-        let known = |own| Devices::as_saved(&saved, own, (Path::new("/v/a"), Path::new("/v/b"))).is_ok();
+        let known = |own| Devices::as_saved(&saved, own, Path::new("/v/a"), Path::new("/v/b")).is_ok();
         assert!(known(cd("/tank/basalt/instances", 1)));
         assert!(!known(cd("/srv/pool/instances", 2)));
     }
@@ -130,8 +135,10 @@ mod tests {
     #[test]
     fn a_file_on_its_own_volume_goes_wherever_that_goes() {
         let saved = Devices::at_start(vec![drive("seed", "/v/a/seed.iso", 1)]);
-        let volumes = (Path::new("/v/a"), Path::new("/v/b"));
-        let known = |path: &str| Devices::as_saved(&saved, vec![drive("seed", path, 1)], volumes).is_ok();
+        let old_volume = Path::new("/v/a");
+        let new_volume = Path::new("/v/b");
+        let known =
+            |path: &str| Devices::as_saved(&saved, vec![drive("seed", path, 1)], old_volume, new_volume).is_ok();
         assert!(known("/v/b/seed.iso"));
         assert!(!known("/v/b/other.iso") && !known("/v/c/seed.iso"));
     }

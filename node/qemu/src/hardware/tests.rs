@@ -41,7 +41,7 @@ fn drive(name: &str) -> Device {
 }
 
 fn text(guest: &GuestSpec, vsock: &Vsock) -> Vec<String> {
-    text_on(guest, vsock, (Accelerator::Tcg, NEWEST, ""))
+    text_on(guest, vsock, (Accelerator::Tcg, NEWEST_BOARD, ""))
 }
 
 /// A host that has all that it may have.
@@ -52,7 +52,7 @@ fn setup<'a>(vsock: &'a Vsock, devices: &'a Devices) -> Setup<'a> {
         remote_root: None,
         version: Version(10, 0, 2),
         accelerator: Accelerator::Tcg,
-        board: NEWEST,
+        board: NEWEST_BOARD,
         processor: "",
         firmware: None,
         vsock,
@@ -159,7 +159,7 @@ fn a_vm_has_the_board_and_the_processor_of_its_first_start() {
         (after("-machine"), after("-cpu"))
     };
     let rest = "usb=off,vmport=off,memory-backend=memory";
-    assert_eq!(of(&guest, (Accelerator::Tcg, NEWEST, "")), (format!("q35,accel=tcg,{rest}"), "max".to_owned()));
+    assert_eq!(of(&guest, (Accelerator::Tcg, NEWEST_BOARD, "")), (format!("q35,accel=tcg,{rest}"), "max".to_owned()));
     let old = (Accelerator::Kvm, "pc-q35-7.2", ",model=1,avx2=off");
     assert_eq!(of(&guest, old), (format!("pc-q35-7.2,accel=kvm,{rest}"), "host,model=1,avx2=off".to_owned()));
 }
@@ -240,7 +240,7 @@ fn devices_get_the_first_free_place() {
         Device::Interface(Interface::of(&nic).unwrap())
     });
     let mut devices = Devices::at_start(vec![first.clone(), second.clone()]);
-    assert_eq!(devices.plugged.iter().map(|held| held.place).collect::<Vec<_>>(), [4, 5]);
+    assert_eq!(devices.plugged.iter().map(|attached| attached.place).collect::<Vec<_>>(), [4, 5]);
     devices.plugged.remove(0);
     assert_eq!(devices.free_place(&first), 4);
     let last = |place| Plugged { place, device: first.clone() };
@@ -252,7 +252,7 @@ fn devices_keep_their_places() {
     let nic =
         |name: &str| Device::Interface(Interface::of(&Nic { device: name.into(), ..nic(Attachment::Kernel) }).unwrap());
     let found = |devices: &Devices| -> Vec<String> {
-        devices.plugged.iter().map(|held| format!("{} {}", held.device.name(), held.place)).collect()
+        devices.plugged.iter().map(|attached| format!("{} {}", attached.device.name(), attached.place)).collect()
     };
     let first = Devices::at_start(vec![drive("root"), drive("a"), drive("c"), nic("eth0"), nic("eth1"), nic("eth2")]);
     assert_eq!(found(&first), ["root 1", "a 2", "c 3", "eth0 4", "eth1 5", "eth2 6"]);
@@ -298,7 +298,11 @@ fn volumes_are_disks_cds_and_directories() {
     let directory = Device::FileSystem(FileSystem { name, source: "/pool/v1/rootfs".into(), path, readonly: false });
     let nic = Device::Interface(Interface::of(&nic(Attachment::Kernel)).unwrap());
     let devices = Devices::at_start(vec![directory, nic]);
-    assert_eq!(devices.plugged.iter().map(|held| held.place).collect::<Vec<_>>(), [5, 4], "images expect enp5s0");
+    assert_eq!(
+        devices.plugged.iter().map(|attached| attached.place).collect::<Vec<_>>(),
+        [5, 4],
+        "images expect enp5s0"
+    );
     let device = devices.plugged[0].frontend();
     assert_eq!(
         (&device["tag"], &device["chardev"], &device["bus"]),

@@ -1,4 +1,4 @@
-//! Which VM has which device: one file for each, which ends with the host's boot, as all that it describes does.
+//! Records which VM has which host device: one file per device in `/run`, because a reboot also resets the devices.
 
 use std::io;
 use std::path::PathBuf;
@@ -13,12 +13,12 @@ use super::{Owner, UsbDevice, entries, file_name};
 /// All nodes on a host share it, as they share the hardware.
 const DIRECTORY: &str = "/run/basalt/passthrough";
 
-/// What a VM has of the host.
+/// A VM's claim on an IOMMU group or a USB device.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Claim {
     owner: InstanceId,
     name: String,
-    /// PCI functions to give back. Those that the administrator has set aside for VMs stay so.
+    /// PCI functions to return to their drivers. Excludes those that the administrator has bound to `vfio-pci`.
     pub(super) functions: Vec<PciAddress>,
     pub(super) usb: Option<UsbDevice>,
 }
@@ -34,8 +34,8 @@ impl Claims {
     /// Makes a VM's claim, or changes the one that it has.
     ///
     /// # Errors
-    /// Names the VM that was first.
-    pub(super) fn stake(&self, key: &str, owner: &Owner, change: impl FnOnce(&mut Claim)) -> Result<(), String> {
+    /// Another VM has the claim. The error names it.
+    pub(super) fn acquire(&self, key: &str, owner: &Owner, change: impl FnOnce(&mut Claim)) -> Result<(), String> {
         let taken = |claim: Claim| format!("instance {} has it: stop that instance, or remove its device", claim.name);
         let failed = |error: io::Error| format!("cannot write to {}: {error}", self.0.display());
         let present = self.read(key);
@@ -52,7 +52,7 @@ impl Claims {
         if present.is_some() {
             return fs::rename(next, path).map_err(failed);
         }
-        // Unlike a new name, a link does not replace what another VM has just made.
+        // Unlike a rename, a hard link does not replace a claim that another VM has just created.
         let linked = std::fs::hard_link(&next, path);
         fs::remove_file(next).map_err(failed)?;
         linked.map_err(|error| self.read(key).map_or_else(|| failed(error), taken))
@@ -88,11 +88,11 @@ mod tests {
             functions: Default::default(),
         });
         for address in ["03:00.0", "03:00.1"] {
-            claims.stake("a", &first, |claim| claim.functions.push(address.parse().unwrap())).unwrap();
+            claims.acquire("a", &first, |claim| claim.functions.push(address.parse().unwrap())).unwrap();
         }
-        assert!(claims.stake("a", &second, |_| ()).unwrap_err().starts_with("instance v1 has it"));
+        assert!(claims.acquire("a", &second, |_| ()).unwrap_err().starts_with("instance v1 has it"));
         assert_eq!((claims.of_vm(first.id)[0].1.functions.len(), claims.of_vm(second.id)), (2, Vec::new()));
         claims.remove("a").unwrap();
-        claims.stake("a", &second, |_| ()).unwrap();
+        claims.acquire("a", &second, |_| ()).unwrap();
     }
 }

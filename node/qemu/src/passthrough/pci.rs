@@ -1,6 +1,6 @@
 //! PCI devices, which VMs get through VFIO: see `Documentation/driver-api/vfio.rst` of Linux.
 //!
-//! The IOMMU cannot keep the devices of one group apart. So a group belongs to one VM, and the host keeps none of it.
+//! The IOMMU cannot isolate the devices of one group from each other. So a whole group is assigned to one VM.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -18,13 +18,13 @@ use super::{Owner, attribute, check_unused, entries, file_name};
 
 /// The driver that hands devices to programs.
 pub(super) const DRIVER: &str = "vfio-pci";
-/// Drivers that make a device do nothing by itself.
+/// Drivers that only hold a device, without using it.
 const PASSIVE: [&str; 2] = [DRIVER, "pci-stub"];
-/// How the classes of graphics cards and of bridges begin.
+/// Class code prefixes of graphics cards and bridges.
 const DISPLAY: &str = "0x03";
 const BRIDGE: &str = "0x06";
 
-/// What a VM has at one of its ports.
+/// The PCI functions of the host that a VM has at one PCIe port.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct PciDevice {
     /// Name of the device in the instance's configuration.
@@ -63,10 +63,10 @@ impl PciDevice {
             [card] => card,
             ref several => return Err(format!("the cards {} all match: choose one with the key pci", listed(several))),
         };
-        // A card that is split up shows its parts as functions, too. Each is a card for another VM.
+        // The virtual functions of an SR-IOV card share its slot, but each is a card for another VM.
         let is_part = |address: &PciAddress| fs::exists(directory(sysfs, *address).join("physfn"));
         let is_beside = |address: &PciAddress| *address != card && address.shares_slot(card) && !is_part(address);
-        let others = all.into_iter().filter(is_beside).filter(|_| !is_part(&card));
+        let others = all.into_iter().filter(|address| is_beside(address) && !is_part(&card));
         let functions = std::iter::once(card).chain(others).map(|address| function(sysfs, address));
         Ok(PciDevice { name: name.to_owned(), functions: functions.collect::<Result<_, _>>()? })
     }
@@ -91,20 +91,20 @@ impl PciDevice {
     pub(super) fn take(&self, sysfs: &Path, claims: &Claims, owner: &Owner) -> Result<(), String> {
         let groups: BTreeSet<u32> = self.functions.iter().map(|function| function.group).collect();
         for group in groups {
-            // First, so that the VM that has the group is named, and not its devices.
-            claims.stake(&key(group), owner, |_| ())?;
-            let leaving = leaving(sysfs, group, &owner.functions)?;
+            // Claim first, so that an error names the VM that has the group, rather than its devices.
+            claims.acquire(&key(group), owner, |_| ())?;
+            let to_unbind = to_unbind(sysfs, group, &owner.functions)?;
             if !sysfs.join("bus/pci/drivers").join(DRIVER).exists() {
                 return Err(format!("this member's kernel does not have the {DRIVER} driver"));
             }
-            claims.stake(&key(group), owner, |claim| claim.functions.extend(&leaving))?;
-            for address in leaving {
+            claims.acquire(&key(group), owner, |claim| claim.functions.extend(&to_unbind))?;
+            for address in to_unbind {
                 let bound = bind(sysfs, address, DRIVER).map_err(|error| format!("cannot take {address}: {error}"));
                 if bound.is_err() || driver(sysfs, address).as_deref() != Some(DRIVER) {
                     return bound.and(Err(format!("{DRIVER} does not take {address}: see the kernel log")));
                 }
             }
-            // For a QEMU that runs already, and has given up its rights. The file ends with the group's last device.
+            // A running QEMU has dropped its privileges. The file disappears with the group's last device.
             let file = format!("/dev/vfio/{group}");
             chown(&file, Some(owner.user), None).map_err(|error| format!("{file}: {error}"))?;
         }
@@ -117,11 +117,11 @@ pub(super) fn key(group: u32) -> String {
     format!("iommu-group-{group}")
 }
 
-/// Lets the host's own drivers have functions again. Blocks.
+/// Returns functions to the host's drivers. Blocks.
 pub(super) fn give_back(sysfs: &Path, functions: &[PciAddress]) -> io::Result<()> {
     let present: Vec<PciAddress> =
         functions.iter().copied().filter(|address| directory(sysfs, *address).exists()).collect();
-    // All of them first: the kernel gives no device to another driver while one of its group is a VM's.
+    // Unbind all first: the kernel binds no device to another driver while one of its group is bound to VFIO.
     for address in present.iter().filter(|address| driver(sysfs, **address).as_deref() == Some(DRIVER)) {
         unbind(sysfs, *address)?;
     }
@@ -132,7 +132,7 @@ pub(super) fn give_back(sysfs: &Path, functions: &[PciAddress]) -> io::Result<()
 ///
 /// # Errors
 /// The host uses one of them, or has another one of the group.
-fn leaving(sysfs: &Path, group: u32, wanted: &BTreeSet<PciAddress>) -> Result<Vec<PciAddress>, String> {
+fn to_unbind(sysfs: &Path, group: u32, wanted: &BTreeSet<PciAddress>) -> Result<Vec<PciAddress>, String> {
     let all = addresses(&sysfs.join(format!("kernel/iommu_groups/{group}/devices")));
     let (mut own, others): (Vec<PciAddress>, Vec<PciAddress>) =
         all.into_iter().partition(|address| wanted.contains(address));
@@ -264,11 +264,11 @@ mod tests {
     #[test]
     fn a_group_leaves_the_host_as_a_whole() {
         let sysfs = host();
-        let leaving =
-            |group, wanted: &[&str]| leaving(sysfs.path(), group, &wanted.iter().copied().map(address).collect());
-        let refused = leaving(1, &["01:00.0"]).unwrap_err();
+        let to_unbind =
+            |group, wanted: &[&str]| to_unbind(sysfs.path(), group, &wanted.iter().copied().map(address).collect());
+        let refused = to_unbind(1, &["01:00.0"]).unwrap_err();
         assert!(refused.starts_with("it shares IOMMU group 1 with 0000:01:00.1, which this member uses"), "{refused}");
-        assert_eq!(leaving(1, &["01:00.0", "01:00.1"]).unwrap(), ["01:00.0", "01:00.1"].map(address));
-        assert_eq!(leaving(2, &["02:00.0"]), Ok(Vec::new()), "it was set aside for VMs, and stays so");
+        assert_eq!(to_unbind(1, &["01:00.0", "01:00.1"]).unwrap(), ["01:00.0", "01:00.1"].map(address));
+        assert_eq!(to_unbind(2, &["02:00.0"]), Ok(Vec::new()), "it was set aside for VMs, and stays so");
     }
 }

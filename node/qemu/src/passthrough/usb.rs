@@ -64,7 +64,7 @@ impl UsbDevice {
     pub(super) fn take(&self, claims: &Claims, owner: &Owner) -> Result<(), String> {
         let sysfs = Path::new(SYSFS);
         check_unused(sysfs, &self.directory(sysfs))?;
-        claims.stake(&self.key(), owner, |claim| claim.usb = Some(self.clone()))
+        claims.acquire(&self.key(), owner, |claim| claim.usb = Some(self.clone()))
     }
 
     /// Offers the device to the host's drivers: a QEMU that was killed has not done that. Blocks.

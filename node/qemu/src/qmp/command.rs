@@ -76,7 +76,7 @@ commands! {
     Getfd { fdname: &'static str } = "getfd" -> Done;
     /// Takes the file that is sent along, which can then be opened as `/dev/fdset/ID`.
     AddFd {} = "add-fd" -> FileSet;
-    /// Closes the file. What has opened it keeps it.
+    /// Removes a descriptor set. Files that QEMU has opened from it stay open.
     RemoveFd { fdset_id: i64 } = "remove-fd" -> Done;
     /// Writes what the screen shows to a file.
     Screendump { filename: String, format: &'static str } = "screendump" -> Done;
@@ -97,7 +97,7 @@ commands! {
     BlockDirtyBitmapRemove { node: String, name: &'static str } = "block-dirty-bitmap-remove" -> Done;
     /// Copies blocks from one disk to another, in the background.
     BlockdevBackup { #[serde(flatten)] job: Value } = "blockdev-backup" -> Done;
-    /// Does all of this, or nothing, between two writes of the guest.
+    /// Runs all actions atomically, between two writes of the guest.
     Transaction { actions: Value } = "transaction" -> Done;
     /// At most `speed` bytes per second; 0 is no limit.
     BlockJobSetSpeed { device: String, speed: u64 } = "block-job-set-speed" -> Done;
@@ -148,7 +148,7 @@ pub(crate) struct BlockInfo {
 impl BlockInfo {
     /// The drive, if the guest has opened it and a CD is still in it.
     pub(crate) fn ejected(self) -> Option<String> {
-        self.qdev.filter(|_| self.tray_open == Some(true) && self.inserted.is_some())
+        if self.tray_open == Some(true) && self.inserted.is_some() { self.qdev } else { None }
     }
 }
 
@@ -208,7 +208,7 @@ pub(crate) struct BlockNode {
     pub(crate) node_name: String,
 }
 
-/// Work in the background.
+/// A background job of QEMU.
 #[derive(Debug, Deserialize)]
 pub(crate) struct Job {
     pub(crate) id: String,
@@ -217,14 +217,14 @@ pub(crate) struct Job {
     pub(crate) error: Option<String>,
 }
 
-/// How far the move of a VM's memory is.
+/// Status of a migration.
 #[derive(Debug, Default, Deserialize)]
 #[serde(rename_all = "kebab-case", default)]
 pub(crate) struct Migration {
-    /// `None` if there never was one.
+    /// `None` if no migration was started.
     pub(crate) status: Option<String>,
     pub(crate) ram: Option<Ram>,
-    /// Milliseconds for what is left now.
+    /// Estimated downtime for the remaining memory, in milliseconds.
     pub(crate) expected_downtime: Option<u64>,
     /// By how much QEMU slows the VM down, in percent, because it writes faster than its memory can be sent.
     pub(crate) cpu_throttle_percentage: Option<u64>,
@@ -237,7 +237,7 @@ pub(crate) struct Migration {
 #[derive(Debug, Default, Deserialize)]
 #[serde(rename_all = "kebab-case", default)]
 pub(crate) struct Ram {
-    /// Number of times that changed memory was looked for.
+    /// Number of dirty bitmap syncs, each of which finds the pages that have changed.
     pub(crate) dirty_sync_count: u64,
     /// Pages that were sent, and zero pages, which need not be.
     pub(crate) normal: u64,

@@ -20,12 +20,12 @@ use crate::task;
 const STDERR_TAIL: usize = 4 * 1024;
 /// In bytes. Far above any output that is parsed; a runaway program must not exhaust the agent's memory.
 const STDOUT_LIMIT: usize = 64 * 1024 * 1024;
-/// Bytes that a command may have written to its stream and nobody has read.
-const STREAM: i32 = 1 << 20;
+/// Capacity in bytes of the stdout pipe of a streaming command.
+const STREAM_PIPE_SIZE: i32 = 1 << 20;
 /// How long pipes may stay open after the child has ended: a daemon that it left behind may hold them.
 const PIPE_GRACE: Duration = Duration::from_secs(1);
 /// How long a killed child may take to be reaped.
-const REAP: Duration = Duration::from_secs(5);
+const REAP_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Runs commands on this host.
 #[derive(Clone, Copy, Debug, Default)]
@@ -55,8 +55,9 @@ impl CommandRunner for HostRunner {
             running.check_status(status, &stderr)
         });
         if let Some(stdout) = &stdout {
-            // With the system's 64 KiB, both ends of a large stream wake each other all the time. Only root may have so much.
-            let _ = fcntl(stdout.as_fd(), FcntlArg::F_SETPIPE_SZ(STREAM));
+            // With the default of 64 KiB, the two ends of a large stream switch context constantly. Without root this
+            // may fail, which is harmless.
+            let _ = fcntl(stdout.as_fd(), FcntlArg::F_SETPIPE_SZ(STREAM_PIPE_SIZE));
         }
         Ok(Streaming { stdin, stdout, end })
     }
@@ -160,7 +161,7 @@ impl RunningCommand {
     async fn end_group(&mut self) {
         self.group.kill();
         // A child stuck in the kernel is left to the runtime's orphan queue.
-        let _ = timeout(REAP, self.child.wait()).await;
+        let _ = timeout(REAP_TIMEOUT, self.child.wait()).await;
     }
 
     fn check_status(&self, status: ExitStatus, stderr: &str) -> Result<(), ExecError> {

@@ -1,4 +1,4 @@
-//! The files of an instance's storage volumes, which its own backup file encloses before its root disk.
+//! Backup files of an instance's storage volumes, which are nested in the instance's backup file before its root disk.
 
 use std::io;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -16,10 +16,10 @@ use futures_util::stream::{self, BoxStream};
 use futures_util::{StreamExt, TryStreamExt};
 use tokio::io::{AsyncWriteExt, DuplexStream};
 
-/// Bytes between the enclosing file and the reader of an enclosed one.
-const BUFFER: usize = 1 << 20;
+/// Size of the buffer between the enclosing file and the reader of an enclosed file, in bytes.
+const BUFFER_SIZE: usize = 1 << 20;
 
-/// Returns the pieces of the files, each with the number of its file. A file is begun when the one before is complete.
+/// Streams the files one after the other, as chunks with the number of their file.
 pub(super) fn pieces(backups: Arc<dyn Backups>, files: Vec<Export>) -> BoxStream<'static, io::Result<(usize, Bytes)>> {
     let begun = stream::iter(files.into_iter().enumerate()).then(move |(number, export)| {
         let backups = Arc::clone(&backups);
@@ -64,7 +64,7 @@ impl SharedFile {
     }
 }
 
-/// Returns the files that `index`, that of `file`, lists.
+/// Returns the enclosed files that the `index` of `file` lists.
 pub(super) fn files(backups: &Arc<dyn Backups>, file: &SharedFile, index: &Index) -> Vec<Box<dyn BackupFile>> {
     let enclosed = |(number, index): (usize, &Index)| -> Box<dyn BackupFile> {
         Box::new(Enclosed { backups: Arc::clone(backups), file: file.clone(), number, index: index.clone() })
@@ -101,10 +101,10 @@ impl IncomingVolume for Content {
     async fn deliver(self: Box<Self>) -> Result<(), PortError> {
         let Content { enclosed, id, snapshots, growth } = *self;
         let Enclosed { backups, file, number, index } = enclosed;
-        let (out, input) = tokio::io::duplex(BUFFER);
+        let (out, input) = tokio::io::duplex(BUFFER_SIZE);
         let restore = async {
             let opened = backups.open(Box::new(input)).await?;
-            // The records and their checks rest on the copy in the enclosing index.
+            // The volume's records were created and validated from the copy of this index in the enclosing file.
             if *opened.index() != index {
                 return Err(PortError::Invalid("its file differs from the index of the instance".into()));
             }

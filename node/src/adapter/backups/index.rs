@@ -18,13 +18,13 @@ use serde::{Deserialize, Serialize};
 /// Type of the backups of storage volumes.
 pub(super) const CUSTOM: &str = "custom";
 
-/// Converts a value to JSON, which is YAML as well, and leaves no doubt about what is text.
+/// Serializes a value as JSON, which is valid YAML and quotes all strings.
 pub(super) fn write(value: &impl Serialize) -> Result<Vec<u8>, PortError> {
     let text = serde_json::to_string_pretty(value).map_err(|error| PortError::Internal(error.to_string()))?;
     let mut yaml = String::with_capacity(text.len());
     for char in text.chars() {
         match char {
-            // YAML refuses these, or takes them for the end of a line.
+            // YAML rejects these characters, or treats them as line breaks.
             '\u{7f}'..='\u{9f}' | '\u{2028}' | '\u{2029}' | '\u{feff}' | '\u{fffe}' | '\u{ffff}' => {
                 // Writing to a string cannot fail.
                 let _ = write!(yaml, "\\u{:04x}", u32::from(char));
@@ -35,37 +35,37 @@ pub(super) fn write(value: &impl Serialize) -> Result<Vec<u8>, PortError> {
     Ok(yaml.into_bytes())
 }
 
-/// Reads an index. `None` in place of the configuration: it is in the file's first `backup.yaml`.
+/// Reads an index. The configuration is `None` if it is in the file's first `backup.yaml` instead.
 pub(super) fn read(text: &[u8]) -> Result<(Index, Option<Config>), PortError> {
     let text = utf8(text)?;
     let mut index: Index = parse(text)?;
     let config = std::mem::take(&mut index.config);
-    if is_whole(&config) {
+    if has_subject(&config) {
         return Ok((index, Some(config)));
     }
-    let later: LaterIndex = parse(text)?;
-    Ok((index, Some(Config::from(later.config)).filter(is_whole)))
+    let later: NewLxdIndex = parse(text)?;
+    Ok((index, Some(Config::from(later.config)).filter(has_subject)))
 }
 
 /// Reads a `backup.yaml`.
 pub(super) fn read_config(text: &[u8]) -> Result<Config, PortError> {
     let text = utf8(text)?;
     let config: Config = parse(text)?;
-    if is_whole(&config) {
+    if has_subject(&config) {
         return Ok(config);
     }
-    let later: LaterConfig = parse(text)?;
+    let later: NewLxdConfig = parse(text)?;
     Ok(later.into())
 }
 
-/// Refuses an index that describes something else than its type says.
+/// Refuses an index whose configuration does not match its declared type.
 pub(super) fn check(index: &Index) -> Result<(), PortError> {
     let why = "the backup index describes something else than its declared type";
     let is_volume = index.kind == CUSTOM;
     if index.config.container.is_some() == is_volume { Err(PortError::Invalid(why.into())) } else { Ok(()) }
 }
 
-fn is_whole(config: &Config) -> bool {
+fn has_subject(config: &Config) -> bool {
     config.container.is_some() || config.volume.is_some()
 }
 
@@ -84,21 +84,21 @@ fn parse<T: DeserializeOwned>(text: &str) -> Result<T, PortError> {
 
 #[derive(Default, Deserialize)]
 #[serde(default)]
-struct LaterIndex {
-    config: LaterConfig,
+struct NewLxdIndex {
+    config: NewLxdConfig,
 }
 
 #[derive(Default, Deserialize)]
 #[serde(default)]
-struct LaterConfig {
+struct NewLxdConfig {
     instance: Option<instance::Instance>,
     snapshots: Vec<instance::Snapshot>,
-    volumes: Vec<LaterVolume>,
+    volumes: Vec<NewLxdVolume>,
 }
 
 #[derive(Default, Deserialize)]
 #[serde(default)]
-struct LaterVolume {
+struct NewLxdVolume {
     name: String,
     #[serde(rename = "type")]
     kind: String,
@@ -109,14 +109,14 @@ struct LaterVolume {
     snapshots: Vec<volume::Snapshot>,
 }
 
-impl From<LaterConfig> for Config {
-    fn from(later: LaterConfig) -> Self {
-        // Volumes that are attached to an instance may be listed, too. Their files are not there.
+impl From<NewLxdConfig> for Config {
+    fn from(later: NewLxdConfig) -> Self {
+        // Volumes that are attached to an instance may be listed, too, but the backup does not contain their files.
         let is_custom = later.instance.is_none();
         let found = later.volumes.into_iter().find(|volume| (volume.kind == CUSTOM) == is_custom);
         let (volume, volume_snapshots) = match found {
             None => (None, Vec::new()),
-            Some(LaterVolume { name, kind, content_type, description, config, created_at, snapshots }) => {
+            Some(NewLxdVolume { name, kind, content_type, description, config, created_at, snapshots }) => {
                 let rest = volume::Volume::default();
                 let volume = volume::Volume { name, kind, content_type, description, config, created_at, ..rest };
                 (Some(volume), snapshots)

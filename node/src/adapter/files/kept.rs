@@ -1,5 +1,5 @@
-//! Storage volumes whose content is about to be replaced, or to move away: what is written to them then would be lost. An SFTP
-//! session or an upload may have begun long before.
+//! Refuses writes to storage volumes that are about to be replaced or moved, because the data would be lost. Each write
+//! is checked, since an SFTP session or an upload may have begun long before.
 
 use std::sync::Arc;
 
@@ -9,36 +9,33 @@ use basalt_port::PortError;
 use basalt_port::files::{FileAttributes, FileError, OpenFile, SetAttributes, Tree};
 use bytes::Bytes;
 
-/// Checks that the files keep what is written to them now.
-///
-/// # Errors
-/// The volume is busy or gone.
-pub(super) fn keeps(cluster: &dyn Cluster, tree: Tree) -> Result<(), PortError> {
+/// Checks that data written to the tree now will not be lost. Fails if the volume is busy or deleted.
+pub(super) fn check_writable(cluster: &dyn Cluster, tree: Tree) -> Result<(), PortError> {
     let Tree::Volume(id) = tree else { return Ok(()) };
     let view = cluster.view();
     let volume = view.volumes.get(&id).filter(|volume| volume.is_ready());
     let volume = volume.ok_or_else(|| PortError::NotFound("Storage volume".into()))?;
-    match view.volume_fixed(volume) {
+    match view.volume_change_blocker(volume) {
         Some(why) => Err(PortError::Conflict(format!("storage volume {} {why}", volume.name))),
         None => Ok(()),
     }
 }
 
-/// A file that is open for writing.
-pub(super) struct Kept {
+/// A file that is open for writing, and checks its volume before each change.
+pub(super) struct CheckedFile {
     pub(super) file: Arc<dyn OpenFile>,
     pub(super) tree: Tree,
     pub(super) cluster: Arc<dyn Cluster>,
 }
 
 #[async_trait]
-impl OpenFile for Kept {
+impl OpenFile for CheckedFile {
     async fn read_at(&self, offset: u64, length: usize) -> Result<Bytes, FileError> {
         self.file.read_at(offset, length).await
     }
 
     async fn write_at(&self, offset: u64, bytes: Bytes) -> Result<(), FileError> {
-        keeps(&*self.cluster, self.tree)?;
+        check_writable(&*self.cluster, self.tree)?;
         self.file.write_at(offset, bytes).await
     }
 
@@ -47,7 +44,7 @@ impl OpenFile for Kept {
     }
 
     async fn set_attributes(&self, set: SetAttributes) -> Result<(), FileError> {
-        keeps(&*self.cluster, self.tree)?;
+        check_writable(&*self.cluster, self.tree)?;
         self.file.set_attributes(set).await
     }
 
@@ -84,7 +81,7 @@ mod tests {
         let old = testing::volume("default", "old");
         make(&old);
         ready(&old);
-        let written = || keeps(&*cluster, Tree::Volume(old.id));
+        let written = || check_writable(&*cluster, Tree::Volume(old.id));
         assert!(written().is_ok());
         let copy = CopyOf { source: old.id, point: None, snapshots: Vec::new(), moves: true };
         let new = CustomVolume { origin: Origin::Copy(Box::new(copy)), ..testing::volume("default", "new") };
@@ -92,6 +89,6 @@ mod tests {
         assert!(written().unwrap_err().to_string().contains("is being moved"));
         ready(&new);
         assert!(matches!(written(), Err(PortError::NotFound(_))));
-        assert!(keeps(&*cluster, Tree::Instance(InstanceId(old.id.0))).is_ok());
+        assert!(check_writable(&*cluster, Tree::Instance(InstanceId(old.id.0))).is_ok());
     }
 }

@@ -10,7 +10,7 @@ use basalt_model::device::Device;
 use basalt_model::instance::Instance;
 use basalt_port::PortError;
 
-/// Refuses a path on a disk that is not mounted, and names the way to its files.
+/// Refuses a path on a disk that is not mounted. The error explains how to reach the disk's files.
 pub(super) fn check(state: &ClusterState, container: &Instance, path: &Path) -> Result<(), PortError> {
     if container.may_run() {
         return Ok(());

@@ -1,4 +1,5 @@
-//! Counters of this host, from proc(5). Only hardware counts: bridges, bonds, partitions and volumes would repeat its traffic.
+//! Counters of this host, from proc(5). Only hardware devices are counted: bridges, bonds, partitions and volumes would
+//! count the same traffic twice.
 
 use std::path::Path;
 
@@ -6,8 +7,8 @@ use basalt_port::rates::Counters;
 use basalt_runtime::fs;
 
 /// Nanoseconds per unit of /proc/stat (`USER_HZ` is 100), and bytes per unit of /proc/diskstats.
-const TICK: u64 = 10_000_000;
-const SECTOR: u64 = 512;
+const NANOS_PER_TICK: u64 = 10_000_000;
+const SECTOR_SIZE: u64 = 512;
 
 pub(super) fn counters() -> Counters {
     let text = |path: &str| fs::read_to_string(path).unwrap_or_default();
@@ -24,20 +25,20 @@ pub(super) fn counters() -> Counters {
         }
         bytes => bytes,
     };
-    Counters { cpu_ns: busy(&text("/proc/stat")), read, written, received, sent }
+    Counters { cpu_ns: busy_nanos(&text("/proc/stat")), read, written, received, sent }
 }
 
 fn number(fields: &[&str], at: usize) -> u64 {
     fields.get(at).and_then(|field| field.parse().ok()).unwrap_or(0)
 }
 
-/// Returns the nanoseconds spent in user, nice, system, irq and softirq. Those of guests are part of the first two.
-fn busy(stat: &str) -> u64 {
+/// Returns the nanoseconds spent in user, nice, system, irq and softirq. Guest time is included in the first two.
+fn busy_nanos(stat: &str) -> u64 {
     let fields: Vec<&str> = stat.lines().next().unwrap_or_default().split_whitespace().collect();
-    [1, 2, 3, 6, 7].iter().map(|at| number(&fields, *at)).sum::<u64>().saturating_mul(TICK)
+    [1, 2, 3, 6, 7].iter().map(|at| number(&fields, *at)).sum::<u64>().saturating_mul(NANOS_PER_TICK)
 }
 
-/// Sums two columns of the lines whose column `name` is `chosen`.
+/// Sums two `columns` over the lines whose value in column `name` satisfies `chosen`.
 fn sum(text: &str, name: usize, columns: [usize; 2], chosen: impl Fn(&str) -> bool) -> [u64; 2] {
     let mut sums = [0; 2];
     for line in text.lines() {
@@ -50,7 +51,7 @@ fn sum(text: &str, name: usize, columns: [usize; 2], chosen: impl Fn(&str) -> bo
 }
 
 fn disks(diskstats: &str, chosen: impl Fn(&str) -> bool) -> [u64; 2] {
-    sum(diskstats, 2, [5, 9], chosen).map(|sectors| sectors.saturating_mul(SECTOR))
+    sum(diskstats, 2, [5, 9], chosen).map(|sectors| sectors.saturating_mul(SECTOR_SIZE))
 }
 
 fn interfaces(dev: &str, chosen: impl Fn(&str) -> bool) -> [u64; 2] {
@@ -63,7 +64,7 @@ mod tests {
 
     #[test]
     fn the_files_of_the_kernel_are_read() {
-        assert_eq!(busy("cpu  100 20 30 9000 700 4 6 50 80 0\ncpu0 1 1 1 1 1 1 1 1 1 1\n"), 1_600_000_000);
+        assert_eq!(busy_nanos("cpu  100 20 30 9000 700 4 6 50 80 0\ncpu0 1 1 1 1 1 1 1 1 1 1\n"), 1_600_000_000);
         let stats = "   8       0 sda 5 0 10 1 6 0 20 2 0 0 0\n   8       1 sda1 5 0 10 1 6 0 20 2 0 0 0\n";
         assert_eq!(disks(stats, |name| name == "sda"), [5120, 10_240]);
         let dev = "Inter-|   Receive\n    lo: 9 1 0 0 0 0 0 0 9 1\n  eth0:300 3 0 0 0 0 0 0 400 4\n  eth1: 1 1 0 0 0 0 0 0 2 1\n";

@@ -54,7 +54,7 @@ async fn call(member: &Member, myself: bool, view: &StateView, peers: &PeerClien
     } else {
         tokio::join!(feature_level_of(member.id, peers), api_answers(member, view))
     };
-    // Raft refuses such a member, so it is of no more use than one that does not answer.
+    // Raft refuses an outdated member, so it counts as unreachable.
     let is_outdated = level.is_some_and(|level| level < view.feature_level);
     heartbeats.set_outdated(member.id, is_outdated);
     heartbeats.called(member.id, Port::Cluster, level.is_some() && !is_outdated);
@@ -76,8 +76,8 @@ async fn feature_level_of(node: NodeId, peers: &PeerClient) -> Option<u32> {
         if answer.status() == StatusCode::METHOD_NOT_ALLOWED {
             return Some(LEVEL_10);
         }
-        let body = axum::body::to_bytes(Body::new(answer.into_body()), super::LARGEST).await.ok()?;
-        // A member that has just joined knows no caller yet, and refuses. Its level was checked when it was admitted.
+        let body = axum::body::to_bytes(Body::new(answer.into_body()), super::MAX_RESPONSE_SIZE).await.ok()?;
+        // A member that has just joined does not know the caller yet, and refuses. Its level was checked at admission.
         Some(serde_json::from_slice(&body).unwrap_or(FEATURE_LEVEL))
     };
     timeout(PERIOD, exchange).await.ok()?
@@ -89,7 +89,7 @@ async fn api_answers(member: &Member, view: &StateView) -> bool {
     let name = basalt_raft::pki::node_server_name(member.id);
     match https::open(&member.announced.api_address, name, Arc::new(tls), PERIOD).await {
         Ok(_) => true,
-        // It answers, with a certificate that is just being replaced.
+        // The port answers, but its certificate is being replaced.
         Err(https::Error::Connect(error)) if error.kind() == io::ErrorKind::InvalidData => true,
         Err(error) => {
             tracing::debug!(member = %member.name, %error, "the API does not answer");

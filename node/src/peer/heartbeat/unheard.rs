@@ -15,15 +15,17 @@ use tokio::time::sleep;
 use super::callback::cluster_port_answers;
 use crate::peer::client::PeerClient;
 
-/// Time between two looks. If one takes twice as long, this member was not running, and the silence proves nothing.
-const STEP: Duration = Duration::from_millis(500);
-/// Looks without a heartbeat before the voters are called, and again after one has answered. Each time, two are due.
-const STEPS: usize = 4;
+/// Interval between two checks. If a sleep takes twice as long, this member was stalled, and the silence proves
+/// nothing.
+const CHECK_INTERVAL: Duration = Duration::from_millis(500);
+/// Number of checks without a heartbeat before the voters are called, and again after one has answered. Two heartbeats
+/// are due in that time.
+const SILENT_CHECKS: usize = 4;
 
 /// Runs until it is dropped.
 pub async fn run(raft: Arc<RaftCluster>, peers: Arc<PeerClient>, heartbeats: Arc<Heartbeats>) {
     loop {
-        // A voter that was frozen or busy sends its heartbeat when it answers, and so within the second silence.
+        // A voter that was only frozen or busy sends a heartbeat once it answers, which ends the second wait.
         if hears_no_voter(&*raft, &heartbeats).await
             && a_voter_answers(&*raft, &peers).await
             && hears_no_voter(&*raft, &heartbeats).await
@@ -36,14 +38,14 @@ pub async fn run(raft: Arc<RaftCluster>, peers: Arc<PeerClient>, heartbeats: Arc
     }
 }
 
-/// Whether this member remains leader for [`STEPS`] without a heartbeat from another voter.
+/// Whether this member remains leader for [`SILENT_CHECKS`] without a heartbeat from another voter.
 async fn hears_no_voter(cluster: &dyn Cluster, heartbeats: &Heartbeats) -> bool {
     let since = Instant::now();
-    for _ in 0..STEPS {
+    for _ in 0..SILENT_CHECKS {
         let asleep = Instant::now();
-        sleep(STEP).await;
+        sleep(CHECK_INTERVAL).await;
         let voters = followers(cluster);
-        if asleep.elapsed() > STEP * 2
+        if asleep.elapsed() > CHECK_INTERVAL * 2
             || voters.is_empty()
             || voters.iter().any(|id| heartbeats.heard_since(*id, since))
         {

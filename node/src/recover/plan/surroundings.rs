@@ -1,4 +1,4 @@
-//! What volumes and instances need to be there: projects, networks, pools and profiles.
+//! Plans the objects that volumes and instances depend on: projects, networks, pools and profiles.
 
 use std::collections::BTreeMap;
 
@@ -34,7 +34,7 @@ impl Planner {
 
     pub(super) fn networks<'a>(&mut self, networks: impl Iterator<Item = &'a Network>) {
         let mut missing: Vec<&Network> = networks.filter(|n| !self.state.networks.contains_key(&n.id())).collect();
-        // Their uplinks first.
+        // Uplinks must exist before their OVN networks.
         missing.sort_by_key(|network| network.kind == NetworkKind::Ovn);
         for network in missing {
             let what = format!("network {}", network.name);
@@ -42,12 +42,12 @@ impl Planner {
             let command = Command::Network(NetworkCommand::Add(Network { config, ..network.clone() }));
             if let Err(why) = self.propose(command) {
                 self.plan.notes.push(format!("{what} cannot be restored to its previous state: {why}"));
-                self.miss("network", network.name.as_str(), &network.project);
+                self.note_missing("network", network.name.as_str(), &network.project);
             }
         }
     }
 
-    /// Defines the pools that members have found beside those of the cluster.
+    /// Defines the pools that members have found and that the cluster lacks.
     pub(super) fn pools(&mut self, finds: &BTreeMap<NodeId, Finds>, chosen: &[Chosen<'_>]) {
         let new = finds.iter().flat_map(|(node, finds)| finds.pools.iter().map(move |pool| (*node, pool)));
         let new: Vec<_> = new.collect();
@@ -91,7 +91,7 @@ impl Planner {
             let command = match self.state.profiles.get(&key) {
                 None => ProfileCommand::Add(Profile { config, ..profile.clone() }),
                 Some(now) if now.config == config && now.devices == profile.devices => continue,
-                // Nobody has set it up yet.
+                // The existing profile has not been configured yet, so it can be overwritten.
                 Some(now) if self.new_projects.contains(project) || now.config.is_empty() && now.devices.is_empty() => {
                     ProfileCommand::Update {
                         project: project.clone(),

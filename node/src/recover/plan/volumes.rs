@@ -1,4 +1,4 @@
-//! The volumes themselves: those of users, and instances with their root volumes.
+//! Plans the recovery of storage volumes, and of instances with their root volumes.
 
 use basalt_model::command::{InstanceCommand, SnapshotCommand, VolumeCommand};
 use basalt_model::device::is_root;
@@ -11,7 +11,7 @@ use serde::Serialize;
 
 use super::{Chosen, Planner, Step, what};
 
-/// Snapshots that come with a command may take this many bytes as JSON. The log accepts commands of 1 MiB.
+/// Size limit, as JSON, of the snapshots in one command. The Raft log accepts commands of up to 1 MiB.
 const MAX_JSON: usize = 600 << 10;
 
 impl Planner {
@@ -25,14 +25,14 @@ impl Planner {
             config: self.valid(&what, keys::volume::TABLE, &volume.config),
             ..volume.clone()
         };
-        let there = snapshots.iter().filter(|s| s.volume == volume.id && chosen.find.snapshots.contains(&s.id));
-        let (late, incoming) = fitting(there.cloned().collect());
+        let existing = snapshots.iter().filter(|s| s.volume == volume.id && chosen.find.snapshots.contains(&s.id));
+        let (overflow, incoming) = split_by_command_size(existing.cloned().collect());
         let create = VolumeCommand::Create { volume: Box::new(fresh), snapshots: incoming };
         if !self.bring_back(chosen, Command::Volume(create)) {
             return;
         }
-        let late = late.into_iter().map(|s| Command::Volume(VolumeCommand::AddSnapshot(Box::new(s))));
-        self.plan.steps.extend(late.map(|command| Step::Propose(Box::new(command))));
+        let overflow = overflow.into_iter().map(|s| Command::Volume(VolumeCommand::AddSnapshot(Box::new(s))));
+        self.plan.steps.extend(overflow.map(|command| Step::Propose(Box::new(command))));
     }
 
     pub(super) fn instance(&mut self, chosen: Chosen<'_>, instance: &Instance, snapshots: &[Snapshot]) {
@@ -51,30 +51,31 @@ impl Planner {
         let fresh = Instance {
             spec,
             target,
-            // One that runs would be started again if this differed, and the record may be older.
+            // Use a running guest's own start count: the record may be older, and a different count would restart the
+            // guest.
             run: Run { intent, start: find.running.unwrap_or(instance.run.start), ..Run::stopped() },
             placement: Placement::On { node: chosen.node, epoch: find.epoch },
             ..instance.clone()
         };
-        let there = snapshots.iter().filter(|s| s.instance() == instance.id && find.snapshots.contains(&s.id));
-        let (late, incoming) = fitting(there.cloned().collect());
+        let existing = snapshots.iter().filter(|s| s.instance() == instance.id && find.snapshots.contains(&s.id));
+        let (overflow, incoming) = split_by_command_size(existing.cloned().collect());
         let import = InstanceCommand::Recover { instance: Box::new(fresh), snapshots: incoming };
         if !self.bring_back(chosen, Command::Instance(import)) {
             return;
         }
         self.plan.steps.push(Step::Instance(instance.id));
-        // The owner finds that they have already been taken.
-        let late = late.into_iter().map(|s| SnapshotCommand::Create {
+        // The remaining snapshots are proposed one by one. The owner finds that they already exist.
+        let overflow = overflow.into_iter().map(|s| SnapshotCommand::Create {
             instance: instance.id,
             id: s.id,
             name: s.name,
             at: s.created_at,
             expires_at: s.expires_at,
         });
-        self.plan.steps.extend(late.map(|command| Step::Propose(Box::new(Command::Snapshot(command)))));
+        self.plan.steps.extend(overflow.map(|command| Step::Propose(Box::new(Command::Snapshot(command)))));
     }
 
-    /// Gives the instance a root disk of its own if its profiles have another one now, or none.
+    /// Gives the instance its own root disk device if its profiles now have another root disk, or none.
     fn keep_root(&self, chosen: Chosen<'_>, project: &ProjectName, spec: &mut Spec) {
         if self.state.root_pool(project, spec).as_ref() == Some(&chosen.find.pool) {
             return;
@@ -83,7 +84,7 @@ impl Planner {
         let recorded = spec.devices.iter().chain(recorded);
         let mut roots = recorded.filter(|(_, device)| is_root(device));
         let root = roots.next().map(|(name, device)| (name.clone(), device.clone()));
-        // One of the same name replaces that of a profile.
+        // Reuse the name of the profile's root device, so that this device overrides it.
         let name = self.state.root_device(project, spec).map(|(name, _)| name);
         let (own, mut device) = root.unwrap_or_else(|| {
             let device = [(keys::disk::TYPE.name(), "disk"), (keys::disk::PATH.name(), "/")];
@@ -95,7 +96,7 @@ impl Planner {
 }
 
 /// Splits snapshots, ordered by age, into the oldest, which do not fit in a command, and the rest.
-fn fitting<T: Serialize>(mut snapshots: Vec<T>) -> (Vec<T>, Vec<T>) {
+fn split_by_command_size<T: Serialize>(mut snapshots: Vec<T>) -> (Vec<T>, Vec<T>) {
     let mut space = MAX_JSON;
     let fits = |snapshot: &&T| {
         let size = serde_json::to_vec(snapshot).map_or(MAX_JSON, |text| text.len());

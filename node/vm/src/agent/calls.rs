@@ -1,6 +1,6 @@
-//! Calls from the agent in a guest to its host: it passes on what programs ask at its `/dev/lxd/sock`.
+//! Calls from a guest agent to its host, which forward the requests that programs send to `/dev/lxd/sock`.
 //!
-//! The certificates are those of our own calls to the agent, with the roles changed.
+//! The certificates are those of our own calls to the agent, with client and server roles swapped.
 
 use std::io;
 use std::sync::Arc;
@@ -26,15 +26,15 @@ use super::keys::Keys;
 pub const HOST_PORT: u32 = 8445;
 /// The host's address on vsock(7).
 const HOST: u32 = 2;
-/// Time limit for what an agent does at once.
+/// Time limit for requests that the agent answers immediately.
 const TIMEOUT: Duration = Duration::from_secs(5);
 
-/// What an agent may ask of its host, in the words of both.
+/// Guest API settings for the agent, with the fields of both `incus-agent` and `lxd-agent`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Access {
     cid: u32,
     port: u32,
-    /// The only one that it accepts from its host.
+    /// The only certificate that the agent accepts from its host.
     certificate: String,
     dev_incus: bool,
     devlxd: bool,
@@ -49,27 +49,18 @@ impl Access {
 }
 
 impl Agent {
-    /// Makes the agent begin or end to pass on calls.
-    ///
-    /// # Errors
-    /// The agent is absent or refuses.
+    /// Enables or disables the guest API in a running agent.
     pub async fn set_access(&self, access: &Access) -> Result<(), Error> {
         self.client.send(http::Method::PUT, "/1.0", &serde_json::json!(access), TIMEOUT).await
     }
 
-    /// Hands on an event to the programs that wait for one.
-    ///
-    /// # Errors
-    /// The agent is absent or refuses.
+    /// Delivers an event to the programs in the guest that listen for events.
     pub async fn notify(&self, event: &Value) -> Result<(), Error> {
         self.client.send(http::Method::POST, "/1.0/events", event, TIMEOUT).await
     }
 }
 
-/// Accepts a connection from the agent that has these keys.
-///
-/// # Errors
-/// Somebody else has connected, or the keys are unusable.
+/// Accepts a TLS connection. Fails unless the peer is the agent that has these keys.
 pub async fn accept(stream: UnixStream, keys: &Keys) -> io::Result<TlsStream<UnixStream>> {
     let config = tls_config(keys).map_err(io::Error::other)?;
     TlsAcceptor::from(Arc::new(config)).accept(stream).await

@@ -44,7 +44,7 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(15);
 const MAX_ANSWER: usize = 1 << 20;
 /// Largest message on a websocket in bytes. Agents send at most 128 KiB.
 const MAX_MESSAGE: usize = 4 << 20;
-/// What an agent answers for a websocket of an operation that has ended, and of one that it has removed.
+/// Statuses with which an agent refuses the websocket of an operation that has ended, or that it has removed.
 const EXPIRED: [StatusCode; 2] = [StatusCode::INTERNAL_SERVER_ERROR, StatusCode::NOT_FOUND];
 
 type Stream = TlsStream<UnixStream>;
@@ -103,7 +103,7 @@ impl Client {
         with_deadline(deadline, path, self.call(Method::POST, path, body.into())).await
     }
 
-    /// Sends what the agent only confirms.
+    /// Sends a request whose reply has no data.
     pub(super) async fn send(&self, method: Method, path: &str, body: &Value, deadline: Duration) -> Result<(), Error> {
         let sent = async { self.answer::<Value>(method, path, body.to_string().into()).await.map(drop) };
         with_deadline(deadline, path, sent).await
@@ -178,7 +178,7 @@ impl Client {
         };
         match tokio::time::timeout(CONNECT_TIMEOUT, opened).await {
             Ok(Ok(stream)) => Ok(stream),
-            // Something answers that is not the agent with our keys.
+            // The peer is not the agent with our keys.
             Ok(Err(error)) if error.kind() == io::ErrorKind::InvalidData => Err(Error::failed("connect", error)),
             Ok(Err(error)) => {
                 tracing::debug!(transport = ?self.transport, %error, "the agent does not answer");
@@ -219,7 +219,7 @@ async fn connect_vsock(guest: u32) -> io::Result<UnixStream> {
         connect(std::os::fd::AsRawFd::as_raw_fd(&socket), &VsockAddr::new(guest, PORT))?;
         io::Result::Ok(socket)
     });
-    // Reading, writing and closing are the same for stream sockets of all families.
+    // `UnixStream` works for vsock: reading, writing and closing are the same for all stream sockets.
     let stream = std::os::unix::net::UnixStream::from(connected.await.map_err(io::Error::other)??);
     stream.set_nonblocking(true)?;
     UnixStream::from_std(stream)

@@ -25,21 +25,21 @@ use super::error::Error;
 use super::pump::{self, Control, Streams};
 
 /// Capacity of the queue of resizes and signals.
-const QUEUE: usize = 64;
+const CONTROL_QUEUE_CAPACITY: usize = 64;
 /// Default working directory of root.
 const HOME: &str = "/root";
 /// A shell's exit code for a program that exists and cannot be run.
 const NOT_EXECUTABLE: i32 = 126;
 const KILL: i32 = 9;
 /// Status codes from here on mean that the operation has ended.
-const FINAL: u16 = 200;
+const FIRST_FINAL_STATUS: u16 = 200;
 /// Delays between polls of an operation whose process has ended: output may still be in transit.
-const FIRST_POLL: Duration = Duration::from_millis(20);
-const LAST_POLL: Duration = Duration::from_secs(1);
+const MIN_POLL_INTERVAL: Duration = Duration::from_millis(20);
+const MAX_POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// Delay between attempts to start a process.
-const RETRY: Duration = Duration::from_millis(500);
+const RETRY_INTERVAL: Duration = Duration::from_millis(500);
 /// Websockets that open within this time are safely within the 5 s that the agent waits for them.
-const IN_TIME: Duration = Duration::from_secs(4);
+const SAFE_ATTACH_TIME: Duration = Duration::from_secs(4);
 /// The error of an operation whose websockets were late.
 const NOT_ATTACHED: &str = "Timed out waiting for websockets";
 
@@ -139,9 +139,9 @@ async fn attach(client: &Client, request: &ExecRequest) -> Result<Attached, Erro
     let (io, streams) = streams.map_err(pipe_error)?;
     let mut result = None;
     // If its timer expires during an upgrade, the agent accepts that websocket, but neither starts the process nor closes it.
-    if begun.elapsed() > IN_TIME {
+    if begun.elapsed() > SAFE_ATTACH_TIME {
         let found = client.get::<EndedOperation>(&operation.path(), CALL_TIMEOUT).await;
-        result = found.ok().filter(|found| found.status_code >= FINAL);
+        result = found.ok().filter(|found| found.status_code >= FIRST_FINAL_STATUS);
     }
     match result {
         Some(ended) if ended.err.starts_with(NOT_ATTACHED) => Err(Error::Expired),
@@ -159,11 +159,11 @@ pub(super) async fn start(
         match attach(client, &request).await {
             // The agent waits only 5 s for the websockets, and a guest that is short of CPU time can take longer to
             // accept them. The process has not started then, so another attempt does not run it twice.
-            Err(Error::Expired) if Instant::now() < deadline => tokio::time::sleep(RETRY).await,
+            Err(Error::Expired) if Instant::now() < deadline => tokio::time::sleep(RETRY_INTERVAL).await,
             attached => break attached?,
         }
     };
-    let (requests, receiver) = mpsc::channel(QUEUE);
+    let (requests, receiver) = mpsc::channel(CONTROL_QUEUE_CAPACITY);
     let (sender, code) = watch::channel(None);
     let client = client.clone();
     let task = spawn("agent exec", async move {
@@ -175,7 +175,7 @@ pub(super) async fn start(
             }
         };
         let code = match Box::pin(streams.run(end)).await {
-            // A script would take the part for the whole.
+            // Report a failure: otherwise a script would mistake truncated output for complete output.
             (Ok(0), false) => {
                 Err(Error::failed("read the output", "the connection broke before the output was complete"))
             }
@@ -188,7 +188,7 @@ pub(super) async fn start(
 
 /// Waits for the operation of a process that has ended. Polls, as not every agent can wait for one.
 async fn ended(client: &Client, path: &str) -> Result<EndedOperation, Error> {
-    let mut pause = FIRST_POLL;
+    let mut pause = MIN_POLL_INTERVAL;
     loop {
         let found: EndedOperation = client.get(path, CALL_TIMEOUT).await.map_err(|error| match error {
             Error::Refused(why) => {
@@ -196,11 +196,11 @@ async fn ended(client: &Client, path: &str) -> Result<EndedOperation, Error> {
             }
             error => error,
         })?;
-        if found.status_code >= FINAL {
+        if found.status_code >= FIRST_FINAL_STATUS {
             return Ok(found);
         }
         tokio::time::sleep(pause).await;
-        pause = (pause * 2).min(LAST_POLL);
+        pause = (pause * 2).min(MAX_POLL_INTERVAL);
     }
 }
 
@@ -234,7 +234,7 @@ struct Process {
     id: InstanceId,
     requests: mpsc::Sender<Control>,
     code: watch::Receiver<Option<Result<i32, String>>>,
-    /// When dropped, it closes the sockets, on which the agent kills the process.
+    /// Dropping the task closes the websockets, which makes the agent kill the process.
     _task: Task<()>,
 }
 

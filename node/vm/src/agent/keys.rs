@@ -106,7 +106,7 @@ fn save(directory: &Path, name: &str, pair: &Identity) -> Result<(), KeysError> 
     })
 }
 
-/// The host name in their certificates.
+/// Host name in both certificates.
 pub(super) const NAME: &str = "unspecified";
 
 #[cfg(test)]

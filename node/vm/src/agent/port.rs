@@ -9,24 +9,24 @@ use tokio::net::UnixStream;
 
 /// The port that agents listen on.
 pub(super) const PORT: u32 = 8443;
-/// Longest line in bytes that a program answers.
+/// Maximum length in bytes of the vsock program's reply line.
 const MAX_LINE: usize = 64;
 /// Delay between attempts to connect to the program.
-const RETRY: Duration = Duration::from_millis(100);
-/// How long a connection that nobody waits for is kept. The device of a guest that runs and does not answer is replaced much
-/// earlier.
+const RETRY_INTERVAL: Duration = Duration::from_millis(100);
+/// How long an abandoned connection attempt is kept open. The vsock device of a running guest that does not answer is
+/// replaced much earlier.
 const LINGER: Duration = Duration::from_secs(300);
 
-/// The agent's port in a guest, as a connection through vhost-device-vsock finds it.
+/// State of the agent's port in a guest, as seen through vhost-device-vsock.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Port {
     /// The agent listens.
     Open,
     /// The guest refuses: its agent has not started yet, or it has none.
     Closed,
-    /// No driver uses the device: the guest boots, has no such driver, or has missed the device.
+    /// No driver uses the device: the guest is booting, has no such driver, or has not detected the device.
     NoDriver,
-    /// Nothing answers: the program serves its guest no longer.
+    /// No answer: vhost-device-vsock no longer serves the guest.
     Silent,
 }
 
@@ -37,11 +37,12 @@ pub async fn probe_port(socket: &Path, time_limit: Duration) -> Port {
         loop {
             let Err(error) = connect_through_program(socket).await else { break Port::Open };
             match error.kind() {
-                // Without a driver, the program closes a connection unread. It passes on a refusal after it has read the line.
+                // Without a guest driver, the program closes the connection unread. It reports a refusal only after
+                // reading the line.
                 ErrorKind::ConnectionReset | ErrorKind::BrokenPipe => break Port::NoDriver,
                 ErrorKind::UnexpectedEof | ErrorKind::Other => break Port::Closed,
-                // The program makes its socket again when QEMU has left.
-                _ => tokio::time::sleep(RETRY).await,
+                // The program recreates its socket after QEMU disconnects.
+                _ => tokio::time::sleep(RETRY_INTERVAL).await,
             }
         }
     };
@@ -57,7 +58,7 @@ pub(super) async fn connect_through_program(socket: &Path) -> io::Result<UnixStr
     connected.await?
 }
 
-/// Asks a program for the agent's port. What follows its answer comes from the guest, so not a byte more is read.
+/// Asks a vsock program to connect to the agent's port. Reads exactly its reply line: later bytes come from the guest.
 pub(super) async fn connect_through_socket(socket: &Path) -> io::Result<UnixStream> {
     let mut stream = UnixStream::connect(socket).await?;
     stream.write_all(format!("CONNECT {PORT}\n").as_bytes()).await?;

@@ -16,7 +16,7 @@ use tokio_tungstenite::tungstenite::{Error, Message};
 use super::client::WebSocket;
 
 /// Largest message in bytes.
-const MESSAGE: usize = 64 << 10;
+const MAX_MESSAGE_SIZE: usize = 64 << 10;
 
 /// Requests to a running process.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -105,7 +105,7 @@ async fn while_running<T>(main: impl Future<Output = T>, side: impl Future<Outpu
 
 /// Sends all of `input`, then its end. Stops early when the process has closed its side.
 async fn send(mut input: impl AsyncRead + Unpin, sink: &mut (impl Sink<Message> + Unpin)) {
-    let mut buffer = vec![0; MESSAGE];
+    let mut buffer = vec![0; MAX_MESSAGE_SIZE];
     loop {
         // A broken stream counts as ended.
         let length = input.read(&mut buffer).await.unwrap_or(0);
@@ -119,8 +119,8 @@ async fn send(mut input: impl AsyncRead + Unpin, sink: &mut (impl Sink<Message> 
     }
 }
 
-/// Writes what arrives until its end, or until the reader is gone: the process notices that by its closed socket. Returns
-/// false if the connection breaks before that.
+/// Copies messages to `output` until the end marker, or until the reader is gone, which the process notices by its
+/// closed socket. Returns false if the connection breaks first.
 async fn receive(
     mut source: impl Stream<Item = Result<Message, Error>> + Unpin,
     mut output: impl AsyncWrite + Unpin,
@@ -146,7 +146,7 @@ pub(super) async fn control(socket: WebSocket, mut requests: mpsc::Receiver<Cont
     let (mut sink, mut source) = socket.split();
     let mut signal = None;
     loop {
-        // Neither arm loses anything when the other one is first.
+        // Both arms are cancel-safe.
         tokio::select! {
             received = source.next() => match received {
                 Some(Ok(Message::Close(_)) | Err(_)) | None => return signal,
@@ -183,7 +183,7 @@ mod tests {
         let (host, guest) = tokio::io::duplex(1 << 20);
         let mut host = WebSocketStream::from_raw_socket(host, Role::Client, None).await;
         let mut guest = WebSocketStream::from_raw_socket(guest, Role::Server, None).await;
-        let input: Vec<u8> = (0..3 * MESSAGE).map(|n| n.to_le_bytes()[0]).collect();
+        let input: Vec<u8> = (0..3 * MAX_MESSAGE_SIZE).map(|n| n.to_le_bytes()[0]).collect();
         send(input.as_slice(), &mut host).await;
         host.send(Message::binary("more")).await.unwrap();
         let mut output = Vec::new();

@@ -1,5 +1,5 @@
-//! File systems that are frozen while a disk is copied. A script in the guest does that, and waits until we close its input. The
-//! guest needs `fsfreeze`, which belongs to util-linux and BusyBox.
+//! Freezes a guest's file systems while a disk is copied. A script in the guest freezes them, and waits until we close
+//! its input. The guest needs `fsfreeze`, from util-linux or BusyBox.
 
 use std::fs::File;
 use std::io::Read;
@@ -12,13 +12,13 @@ use basalt_runtime::spawn_blocking;
 use tokio::time::timeout;
 
 use super::Agent;
-use super::script::to_run;
+use super::script::script_request;
 
 /// How long the guest may take for each step. It may have much to write.
 const TIMEOUT: Duration = Duration::from_secs(10);
-/// Its arguments are a list of mounts, the most important of these, and the number of seconds after which the file
-/// systems are thawed unconditionally: nobody could log in to a guest that its host left frozen. It prints a line once
-/// they are frozen, and fails if they did not stay frozen until the end.
+/// Arguments: the mount table, the mount point that must freeze, and the seconds after which the file systems are
+/// thawed unconditionally, because nobody could log in to a guest that its host left frozen. The script prints a line
+/// once they are frozen, and fails if they did not stay frozen until the end.
 const SCRIPT: &str = r#"
 trap '' PIPE
 set -f
@@ -45,15 +45,15 @@ const ARGUMENTS: [&str; 3] = ["/proc/self/mountinfo", "/", "30"];
 
 /// The script, once the file systems are frozen.
 #[derive(Debug)]
-struct Waiting {
+struct FreezeScript {
     stdin: OwnedFd,
     process: Box<dyn GuestProcess>,
 }
 
 #[async_trait]
-impl Quiesced for Waiting {
+impl Quiesced for FreezeScript {
     async fn end(self: Box<Self>) -> bool {
-        let Waiting { stdin, mut process } = *self;
+        let FreezeScript { stdin, mut process } = *self;
         drop(stdin);
         matches!(timeout(TIMEOUT, process.wait()).await, Ok(Ok(0)))
     }
@@ -62,14 +62,15 @@ impl Quiesced for Waiting {
 impl Agent {
     /// Freezes the file systems of the guest. `None` if it cannot do that.
     pub async fn quiesce(&self) -> Option<Box<dyn Quiesced>> {
-        let (io, process) = timeout(TIMEOUT, Box::pin(self.exec(to_run(SCRIPT, &ARGUMENTS)))).await.ok()?.ok()?;
+        let (io, process) =
+            timeout(TIMEOUT, Box::pin(self.exec(script_request(SCRIPT, &ARGUMENTS)))).await.ok()?.ok()?;
         let GuestIo::Pipes { stdin, stdout, .. } = io else { return None };
-        let script = Box::new(Waiting { stdin, process });
+        let script = Box::new(FreezeScript { stdin, process });
         let line = move || File::from(stdout).read(&mut [0]).is_ok_and(|read| read > 0);
         if matches!(timeout(TIMEOUT, spawn_blocking("wait for the guest's disks", line)).await, Ok(Ok(true))) {
             return Some(script);
         }
-        // It may only be late: then it must not keep them frozen.
+        // The script may only be slow: end it, so that it does not leave the file systems frozen.
         script.end().await;
         None
     }

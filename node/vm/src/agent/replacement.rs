@@ -7,8 +7,8 @@ use super::{Agent, run_script};
 
 /// The guest may have to write the whole file to its disk.
 const TIMEOUT: Duration = Duration::from_secs(300);
-/// Its arguments are the absolute paths of the existing file and its replacement. Only the `cp` of GNU can copy ACLs and
-/// labels without the content. Elsewhere, it fails if the guest's tools show any.
+/// Arguments: the absolute paths of the existing file and its replacement. Only GNU `cp` can copy ACLs and labels
+/// without the content. Without it, the script fails if the guest's tools show any.
 const SCRIPT: &str = r#"
 sync "$2" 2>/dev/null || sync
 [ "$(stat -c %h "$1")" = 1 ] || exit

@@ -1,4 +1,4 @@
-//! What an agent reports of its guest, in the terms of drivers.
+//! Converts a guest agent's reports to the driver's types.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -10,11 +10,11 @@ use super::{Address, Agent, Disk, Error, FileSystem, Interface, Metrics};
 /// How long a guest may take to report. Listing instances waits for it.
 const TIMEOUT: Duration = Duration::from_secs(5);
 /// Limits on the number of items of each kind that a guest may report, and on name length: it is not trusted.
-const MOST: usize = 64;
+const MAX_ITEMS: usize = 64;
 const LONGEST_NAME: usize = 256;
-/// How the kernel of a guest tells apart what its CPUs do.
+/// CPU modes that a guest's kernel accounts for.
 const MODES: [&str; 8] = ["idle", "iowait", "irq", "nice", "softirq", "steal", "system", "user"];
-/// Uses of memory: what agents call them, and what the kernel calls them in control groups.
+/// Memory statistics: the agent's name for each, and its name in cgroups.
 const MEMORY: [(&str, &str); 10] = [
     ("active_anon", "active_anon"),
     ("active_file", "active_file"),
@@ -31,7 +31,7 @@ const MEMORY: [(&str, &str); 10] = [
 impl Agent {
     /// The interfaces of the guest, and what is measured inside. `None` if the agent does not answer in time.
     pub async fn report(&self) -> Result<Option<Links>, basalt_driver::Error> {
-        // Those of old releases have no metrics.
+        // Old agents have no metrics.
         let asked = async { Ok((self.state().await?, self.metrics().await.ok())) };
         match tokio::time::timeout(TIMEOUT, asked).await {
             Ok(Ok((state, metrics))) => Ok(Some(Links::Reported {
@@ -74,7 +74,7 @@ fn measured(reported: Metrics) -> Measured {
     let name = |text: &str| -> String { text.chars().filter(|c| !c.is_control()).take(LONGEST_NAME).collect() };
     let bytes = |of: &str| reported.memory.get(&format!("memory_{of}_bytes")).copied();
     let mut cpu_ns = BTreeMap::new();
-    for cpu in reported.cpus.iter().take(MOST) {
+    for cpu in reported.cpus.iter().take(MAX_ITEMS) {
         let Some(number) = cpu.cpu.strip_prefix("cpu").and_then(|number| number.parse().ok()) else { continue };
         for mode in MODES {
             if let Some(seconds) = cpu.seconds.get(&format!("cpu_seconds_{mode}")) {
@@ -102,14 +102,14 @@ fn measured(reported: Metrics) -> Measured {
         };
         ((used.device.clone(), used.path.clone()), used)
     };
-    // One that is mounted twice counts once.
-    let file_systems: BTreeMap<_, _> = reported.filesystem.iter().take(MOST).map(file_system).collect();
+    // A file system that is mounted twice at one path counts once.
+    let file_systems: BTreeMap<_, _> = reported.filesystem.iter().take(MAX_ITEMS).map(file_system).collect();
     let parts = MEMORY.into_iter().filter_map(|(theirs, ours)| Some((ours.to_owned(), bytes(theirs)?)));
     Measured {
         cpu_ns,
         memory_parts: parts.collect(),
         memory_free: bytes("mem_free").zip(bytes("mem_available")),
-        disks: reported.disk.iter().take(MOST).map(disk).collect(),
+        disks: reported.disk.iter().take(MAX_ITEMS).map(disk).collect(),
         file_systems: file_systems.into_values().collect(),
     }
 }

@@ -1,4 +1,4 @@
-//! Shell scripts of ours that run in a guest.
+//! Runs Basalt's own shell scripts in a guest.
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
@@ -11,12 +11,12 @@ use super::{Agent, Error};
 pub const SCRIPT_TIMEOUT: Duration = Duration::from_secs(5);
 /// Its argument is the time in seconds since 1970.
 const SET_CLOCK: &str = r#"date -s "@$1""#;
-/// The guest's agent may not be reached at once.
+/// Attempts to set the clock: the guest agent may not be reachable at once.
 const ATTEMPTS: usize = 10;
-const RETRY: Duration = Duration::from_secs(1);
+const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
-/// The request to run a script of ours in a guest.
-pub(super) fn to_run(script: &str, arguments: &[&str]) -> ExecRequest {
+/// Builds the exec request for a script.
+pub(super) fn script_request(script: &str, arguments: &[&str]) -> ExecRequest {
     let words = ["/bin/sh", "-c", script, "sh"].into_iter().chain(arguments.iter().copied());
     ExecRequest {
         command: words.map(str::to_owned).collect(),
@@ -26,14 +26,11 @@ pub(super) fn to_run(script: &str, arguments: &[&str]) -> ExecRequest {
     }
 }
 
-/// Runs a script in a guest. Returns its exit code.
-///
-/// # Errors
-/// The agent is absent or fails, or the script does not end within the `limit`.
+/// Runs a script in a guest. Returns its exit code, or an error if it does not end within `limit`.
 pub async fn run_script(agent: &Agent, script: &str, arguments: &[&str], limit: Duration) -> Result<i32, Error> {
     let doing = "run a script";
     let run = async {
-        let (_streams, mut process) = agent.exec(to_run(script, arguments)).await?;
+        let (_streams, mut process) = agent.exec(script_request(script, arguments)).await?;
         process.wait().await.map_err(|error| Error::failed(doing, error))
     };
     tokio::time::timeout(limit, Box::pin(run))
@@ -52,7 +49,7 @@ pub async fn set_clock(id: InstanceId, agent: impl Fn() -> Option<Agent>) {
             tracing::debug!(instance = %id, code, "set the clock of the guest");
             return;
         }
-        tokio::time::sleep(RETRY).await;
+        tokio::time::sleep(RETRY_INTERVAL).await;
     }
     tracing::info!(instance = %id, "cannot set the clock of the guest, which still shows the time its memory was saved");
 }

@@ -25,28 +25,28 @@ use super::keys::Keys;
 
 /// Where packages install the agent, the newer package first.
 const PROGRAMS: &[&str] = &["/usr/libexec/incus/incus-agent", "/usr/bin/lxd-agent"];
-/// Images of either kind look for either name.
+/// The share has the agent under both names, as images for Incus and LXD look for different ones.
 const NAMES: [&str; 2] = ["incus-agent", "lxd-agent"];
 
 /// Name of the file, among the templates, that says where each one goes.
 pub const METADATA: &str = "metadata.yaml";
 
-/// Name of the file that says what the agent may ask of its host.
+/// Name of the file with the guest API settings.
 const ACCESS: &str = "agent.conf";
 
 /// Where cloud-init looks for new data.
 const CLOUD_INIT: &str = "/var/lib/cloud/";
 
-const READ: u32 = 0o400;
-const RUN: u32 = 0o500;
-const ENTER: u32 = 0o700;
+const MODE_READ_ONLY: u32 = 0o400;
+const MODE_EXECUTABLE: u32 = 0o500;
+const MODE_DIRECTORY: u32 = 0o700;
 
 /// For images that do not start an agent themselves: path, mode, content.
 const INSTALLER: &[(&str, u32, &str)] = &[
-    ("install.sh", RUN, include_str!("guest/install.sh")),
-    ("systemd/incus-agent.service", READ, include_str!("guest/incus-agent.service")),
-    ("systemd/incus-agent-setup", RUN, include_str!("guest/incus-agent-setup")),
-    ("udev/99-incus-agent.rules", READ, include_str!("guest/99-incus-agent.rules")),
+    ("install.sh", MODE_EXECUTABLE, include_str!("guest/install.sh")),
+    ("systemd/incus-agent.service", MODE_READ_ONLY, include_str!("guest/incus-agent.service")),
+    ("systemd/incus-agent-setup", MODE_EXECUTABLE, include_str!("guest/incus-agent-setup")),
+    ("udev/99-incus-agent.rules", MODE_READ_ONLY, include_str!("guest/99-incus-agent.rules")),
 ];
 
 /// Why the share could not be written.
@@ -54,17 +54,14 @@ const INSTALLER: &[(&str, u32, &str)] = &[
 pub enum ShareError {
     #[error("this host has no agent for virtual machines: install the package incus-agent or lxd-agent")]
     NoProgram,
-    /// The name would lead out of the directory.
+    /// The name would escape the directory.
     #[error("{0:?} is not a valid template name")]
     Name(String),
     #[error("cannot write {}", .path.display())]
     File { path: PathBuf, source: io::Error },
 }
 
-/// Path of the host's agent for guests.
-///
-/// # Errors
-/// Neither package is installed.
+/// Returns the path of the guest agent that is installed on the host.
 pub fn program() -> Result<&'static Path, ShareError> {
     PROGRAMS.iter().map(Path::new).find(|path| fs::is_file(path)).ok_or(ShareError::NoProgram)
 }
@@ -96,7 +93,7 @@ pub struct NamedInterface {
     pub device_name: String,
     pub nic_name: String,
     pub mac_address: String,
-    /// 0 leaves it as it is.
+    /// 0 keeps the interface's MTU.
     pub mtu: u32,
 }
 
@@ -118,15 +115,15 @@ pub struct Share<'a> {
 impl Share<'_> {
     /// Brings the directory up to date. Blocks: the agent is a file of some megabytes.
     ///
-    /// A file cannot be written, or the name of a template is invalid.
+    /// Fails if a file cannot be written, or the name of a template is invalid.
     pub fn write(&self, directory: &Path) -> Result<(), ShareError> {
         let owner = self.owner;
         let root = Directory { path: directory.to_owned(), owner };
         root.make()?;
         root.program(self.program)?;
-        root.file("agent.crt", READ, self.keys.agent.certificate.as_bytes())?;
-        root.file("agent.key", READ, self.keys.agent.key.as_bytes())?;
-        root.file("server.crt", READ, self.keys.client.certificate.as_bytes())?;
+        root.file("agent.crt", MODE_READ_ONLY, self.keys.agent.certificate.as_bytes())?;
+        root.file("agent.key", MODE_READ_ONLY, self.keys.agent.key.as_bytes())?;
+        root.file("server.crt", MODE_READ_ONLY, self.keys.client.certificate.as_bytes())?;
         root.access(&Access::new(self.keys, self.has_api))?;
         root.mounts(self.mounts)?;
         for (path, mode, text) in INSTALLER {
@@ -160,7 +157,7 @@ impl Share<'_> {
             }
         }
         files.keep_only(&wanted.keys().map(String::as_str).collect())?;
-        wanted.iter().try_for_each(|(name, content)| files.file(name, READ, content))
+        wanted.iter().try_for_each(|(name, content)| files.file(name, MODE_READ_ONLY, content))
     }
 }
 
@@ -170,12 +167,9 @@ struct Texts {
     properties: Option<BTreeMap<String, Option<String>>>,
 }
 
-/// Updates the share when the guest reboots from inside, as its agent then finds the files of this start again. If the
-/// agent had begun its work (`began`), it has written them, and must now write only missing ones. For cloud-init's
-/// files that is always so: after writing them, the agent reboots the guest once more before it begins.
-///
-/// # Errors
-/// The list of files cannot be read or replaced.
+/// Updates the share when the guest reboots from inside, because its agent then finds this start's templates again. If
+/// the agent had started serving (`began`), it has written them, and must now write only missing files. That always
+/// applies to cloud-init's files: after writing them, the agent reboots the guest before it starts serving.
 pub fn mark_templates_written(share: &Path, began: bool) -> Result<(), ShareError> {
     let path = share.join("files");
     let failed = |source| ShareError::File { path: path.join(METADATA), source };
@@ -197,26 +191,20 @@ pub fn mark_templates_written(share: &Path, began: bool) -> Result<(), ShareErro
     let owner = path.metadata().map_err(failed)?;
     // JSON is valid YAML.
     let files = Directory { path: path.clone(), owner: (owner.uid(), owner.gid()) };
-    files.file(METADATA, READ, metadata.to_string().as_bytes())
+    files.file(METADATA, MODE_READ_ONLY, metadata.to_string().as_bytes())
 }
 
 /// Replaces the list of directories that the agent mounts when it starts.
-///
-/// # Errors
-/// The list cannot be replaced.
 pub fn write_mounts(share: &Path, mounts: &[Mount]) -> Result<(), ShareError> {
     Directory::of(share)?.mounts(mounts)
 }
 
-/// Returns what the agent may ask of its host, as it finds it when it starts. `None` if the host has no agent.
+/// Returns the guest API settings that the agent reads at its start. `None` if the host has no agent.
 pub fn read_access(share: &Path) -> Option<Access> {
     serde_json::from_slice(&fs::read(share.join(ACCESS)).ok()?).ok()
 }
 
-/// Replaces what the agent may ask of its host, from when it starts again.
-///
-/// # Errors
-/// The file cannot be replaced.
+/// Replaces the guest API settings that the agent reads at its next start.
 pub fn write_access(share: &Path, access: &Access) -> Result<(), ShareError> {
     Directory::of(share)?.access(access)
 }
@@ -248,7 +236,7 @@ impl Directory {
     }
 
     fn make(&self) -> Result<(), ShareError> {
-        let made = fs::create_dir_all(&self.path).and_then(|()| self.own(&self.path, ENTER));
+        let made = fs::create_dir_all(&self.path).and_then(|()| self.own(&self.path, MODE_DIRECTORY));
         made.map_err(self.failed(""))
     }
 
@@ -281,7 +269,7 @@ impl Directory {
 
     fn json<T: Serialize + ?Sized>(&self, name: &str, value: &T) -> Result<(), ShareError> {
         let text = serde_json::to_vec(value).map_err(|error| self.failed(name)(error.into()))?;
-        self.file(name, READ, &text)
+        self.file(name, MODE_READ_ONLY, &text)
     }
 
     /// Copies the agent if it has changed, by size and time: it is too large to compare.
@@ -302,7 +290,7 @@ impl Directory {
                 // Set last, so that an incomplete copy counts as changed.
                 File::options().write(true).open(&path)?.set_modified(modified)?;
             }
-            self.own(&path, RUN)?;
+            self.own(&path, MODE_EXECUTABLE)?;
             let link = self.path.join(link);
             if !fs::read_link(&link).is_ok_and(|target| target == Path::new(name)) {
                 remove(&link)?;

@@ -125,7 +125,7 @@ pub struct CpuSeconds {
     /// As in `cpu0`.
     #[serde(alias = "device")]
     pub cpu: String,
-    /// By what it did, as in `cpu_seconds_user`.
+    /// Seconds by CPU mode, as in `cpu_seconds_user`.
     #[serde(flatten)]
     pub seconds: BTreeMap<String, f64>,
 }

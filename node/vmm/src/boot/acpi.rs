@@ -19,7 +19,7 @@ use crate::memory::Memory;
 
 const OEM: [u8; 6] = *b"BASALT";
 const PRODUCT: [u8; 8] = *b"MICROVM ";
-/// Bits of `IAPC_BOOT_ARCH`. That for a keyboard controller is not set.
+/// Bits of `IAPC_BOOT_ARCH`. The bit for a keyboard controller stays clear.
 const NO_VGA: u16 = 1 << 2;
 const NO_CMOS_CLOCK: u16 = 1 << 5;
 /// The `Notify` value for a button press and for a generation ID change.
@@ -32,7 +32,7 @@ fn bytes(of: &dyn Aml) -> Vec<u8> {
 }
 
 pub(super) fn write(memory: &Memory, processors: u8, interfaces: u8) -> Result<()> {
-    // After the pointer to them.
+    // The tables follow the root pointer (RSDP).
     let mut next = ACPI_TABLES + 64;
     let mut place = |table: &dyn Aml| {
         let at = next;
@@ -50,8 +50,10 @@ pub(super) fn write(memory: &Memory, processors: u8, interfaces: u8) -> Result<(
     let flags = [Flags::HwReducedAcpi, Flags::ResetRegSup, Flags::PwrButton, Flags::SlpButton];
     let mut fixed =
         flags.into_iter().fold(FADTBuilder::new(OEM, PRODUCT, 1), FADTBuilder::flag).dsdt_64(place(&devices)?);
-    (fixed.sleep_control_reg, fixed.sleep_status_reg) = (port(SLEEP_CONTROL_PORT), port(SLEEP_STATUS_PORT));
-    (fixed.reset_reg, fixed.reset_value) = (port(RESET_PORT), 1);
+    fixed.sleep_control_reg = port(SLEEP_CONTROL_PORT);
+    fixed.sleep_status_reg = port(SLEEP_STATUS_PORT);
+    fixed.reset_reg = port(RESET_PORT);
+    fixed.reset_value = 1;
     fixed.iapc_boot_arch = (NO_VGA | NO_CMOS_CLOCK).into();
 
     let mut interrupts = MADT::new(OEM, PRODUCT, 1, LocalInterruptController::Address(LOCAL_APIC));
@@ -80,11 +82,11 @@ fn board() -> Vec<u8> {
     let line = edge(SERIAL_LINE);
     let resources = name("_CRS", &ResourceTemplate::new(vec![&ports, &line]));
     let serial = device("COM1", vec![&name("_HID", &EISAName::new("PNP0501")), &name("_UID", &0u8), &resources]);
-    // Linux knows it by the name that QEMU has given it.
+    // Linux finds the pvpanic device by QEMU's ACPI id.
     let resources = name("_CRS", &ResourceTemplate::new(vec![&IO::new(PANIC_PORT, PANIC_PORT, 1, 1)]));
     let panics = device("PEVT", vec![&name("_HID", &"QEMU0001"), &resources]);
     let button = device("PWRB", vec![&name("_HID", &EISAName::new("PNP0C0C")), &name("_UID", &0u8)]);
-    // As Microsoft's "Virtual Machine Generation ID" has it.
+    // As specified in Microsoft's "Virtual Machine Generation ID".
     let address = name("ADDR", &Package::new(vec![&(GENERATION_ID as u32), &0u32]));
     let ids = [name("_HID", &"VMGENCTR"), name("_CID", &"VM_Gen_Counter"), name("_DDN", &"VM_Gen_Counter")];
     let generation = device("VGEN", vec![&ids[0], &ids[1], &ids[2], &address]);
@@ -104,7 +106,8 @@ fn board() -> Vec<u8> {
 }
 
 fn host_bridge(bus: u8) -> Vec<u8> {
-    // It begins at the first device: Linux gives one that it finds again the lowest free address, and none can move.
+    // The window begins at the first device: after a rescan, Linux assigns the lowest free address, and BARs cannot
+    // move.
     let first = Slot { bus, device: u8::from(bus == 0) }.address();
     let last = Slot { bus, device: 0 }.address() + BUS_WINDOW - 1;
     let window = AddressSpace::new_memory(AddressSpaceCacheable::NotCacheable, true, first, last, None);

@@ -15,7 +15,8 @@ const SECTOR: u64 = 512;
 const SUPERBLOCK: u64 = 1024;
 const EXT_MAGIC: [u8; 2] = [0x53, 0xef];
 const MAX_PARTITIONS: usize = 128;
-/// Reads of one disk for one boot, and names in one directory: a damaged file system may lead in circles.
+/// Limits on the reads of one disk per boot, and on the names in one directory: a damaged file system may contain
+/// cycles.
 const MAX_READS: u32 = 4_000_000;
 const MAX_NAMES: usize = 1024;
 
@@ -69,14 +70,14 @@ impl Ext4Read for Partition {
     }
 }
 
-/// An ext file system that is read as it is, without what its journal still holds. GRUB does the same.
+/// Reads an ext file system without replaying its journal, as GRUB does.
 struct WithoutJournal(Partition);
 
 impl Ext4Read for WithoutJournal {
     fn read(&mut self, start: u64, buffer: &mut [u8]) -> Result<(), Box<dyn std::error::Error + Send + Sync>> {
         Ext4Read::read(&mut self.0, start, buffer)?;
         if (start, buffer.len()) == (SUPERBLOCK, 1024) {
-            // The flag for a recovery, and the checksum.
+            // Clear the superblock's "needs recovery" flag, and update its checksum.
             buffer[0x60] &= !4;
             let checksum = !crc32c::crc32c(&buffer[..0x3fc]);
             buffer[0x3fc..].copy_from_slice(&checksum.to_le_bytes());
@@ -134,7 +135,8 @@ pub(super) fn file_systems(disk: &Arc<File>) -> io::Result<Vec<FileSystem>> {
         let mut magic = [0; 2];
         disk.read_exact_at(&mut magic, start.checked_add(SUPERBLOCK + 0x38)?).ok()?;
         let kind = match magic {
-            // Only the newest kind of journal can be replayed here. With any other, the guest must still boot after a crash.
+            // Only the newest journal format can be replayed here. With another, the guest must still boot after a
+            // crash.
             EXT_MAGIC => {
                 let loaded = Ext4::load(Box::new(part.clone())).or_else(|_| Ext4::load(Box::new(WithoutJournal(part))));
                 Kind::Ext(

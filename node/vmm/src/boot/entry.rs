@@ -7,7 +7,7 @@ use std::io::Read;
 use super::disk::FileSystem;
 use super::linux::Linux;
 
-/// As seen from the root file system, and from one that is mounted at `/boot`.
+/// Paths of GRUB's configuration, on the root file system and on a separate `/boot`.
 const GRUB: [&str; 4] = ["/boot/grub/grub.cfg", "/grub/grub.cfg", "/boot/grub2/grub.cfg", "/grub2/grub.cfg"];
 const ENTRIES: [&str; 2] = ["/boot/loader/entries", "/loader/entries"];
 /// Bytes that are read of a configuration.
@@ -69,7 +69,7 @@ pub(super) fn find(systems: &[FileSystem]) -> Option<Linux<'_>> {
             let mut text = Vec::new();
             system.open(path)?.take(MAX_TEXT).read_to_end(&mut text).ok()?;
             let entry = parse(&String::from_utf8_lossy(&text))?;
-            // GRUB may be configured to search another one.
+            // The kernel may be on another file system than the configuration.
             std::iter::once(system).chain(systems).find_map(|system| {
                 let initrds = entry.initrds.iter().map(|path| system.open(path)).collect::<Option<_>>()?;
                 Some(Linux { kernel: system.open(&entry.kernel)?, initrds, arguments: entry.arguments.join(" ") })

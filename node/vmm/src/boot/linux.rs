@@ -68,7 +68,7 @@ impl ReadVolatile for Source<'_> {
 struct Loaded {
     header: setup_header,
     entry: u64,
-    /// The first address that it does not need to unpack itself.
+    /// The end of the memory that the kernel needs to unpack itself.
     end: u64,
 }
 
@@ -77,7 +77,7 @@ fn load_kernel(memory: &Memory, mut file: Source<'_>) -> Result<Loaded> {
     let mut start = [0; 0x206];
     file.rewind().and_then(|()| file.read_exact(&mut start)).map_err(|_| anyhow!(no_kernel))?;
     let unfit = |error| anyhow!("the kernel is damaged, or limits.memory is too small for it ({error})");
-    // 64 bits, and the number of the architecture.
+    // A 64-bit ELF file for x86-64 (`EM_X86_64` is 62).
     if start.starts_with(b"\x7fELF\x02") && start[18..20] == [62, 0] {
         let loaded = Elf::load(memory, None, &mut file, Some(GuestAddress(KERNEL))).map_err(unfit)?;
         let header = setup_header {
@@ -115,7 +115,8 @@ impl Linux<'_> {
         );
         let mut at = (top - total) / PAGE * PAGE;
         if total > 0 {
-            (header.ramdisk_image, header.ramdisk_size) = (at as u32, total as u32);
+            header.ramdisk_image = at as u32;
+            header.ramdisk_size = total as u32;
         }
         for (mut file, size) in self.initrds.into_iter().zip(sizes) {
             file.rewind()?;
@@ -127,7 +128,8 @@ impl Linux<'_> {
             at += size + padding;
         }
         memory.write_slice(&[self.arguments.as_bytes(), &[0]].concat(), GuestAddress(COMMAND_LINE))?;
-        (header.type_of_loader, header.cmd_line_ptr) = (UNKNOWN_LOADER, COMMAND_LINE as u32);
+        header.type_of_loader = UNKNOWN_LOADER;
+        header.cmd_line_ptr = COMMAND_LINE as u32;
         memory.write_obj(parameters(header, size), GuestAddress(BOOT_PARAMETERS))?;
         Ok(entry)
     }

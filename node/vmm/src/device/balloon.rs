@@ -1,4 +1,4 @@
-//! Memory that the guest gives back (VIRTIO 1.2, section 5.5): as much as it is asked for, and whatever it does not use.
+//! The memory balloon (VIRTIO 1.2, section 5.5): the guest returns the requested amount, and reports its free pages.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering::SeqCst};
@@ -18,7 +18,7 @@ const REPORT: usize = 2;
 /// The most pages that one request names. Linux names 256.
 const MAX_PAGES: usize = 4096;
 
-/// Pages that the guest is asked to give back, and those that it says it has.
+/// The requested and the actual size of the balloon, in pages.
 #[derive(Debug, Default)]
 pub(crate) struct BalloonSize {
     wanted: AtomicU32,
@@ -26,7 +26,7 @@ pub(crate) struct BalloonSize {
 }
 
 impl BalloonSize {
-    /// Returns whether that is news.
+    /// Sets the requested size. Returns whether it has changed.
     pub(crate) fn ask_for(&self, bytes: u64) -> bool {
         let pages = u32::try_from(bytes / PAGE).unwrap_or(u32::MAX);
         self.wanted.swap(pages, SeqCst) != pages

@@ -38,7 +38,7 @@ const QUEUE_SIZE: u16 = 256;
 const SEGMENT: usize = 128 << 10;
 const SEGMENTS: usize = QUEUE_SIZE as usize - 2;
 const MAX_DISCARD_SECTORS: u32 = 1 << 21;
-/// How much of its limits a guest may have saved up.
+/// Time for which unused I/O allowance accumulates, and can be spent in a burst.
 const BURST: Duration = Duration::from_millis(100);
 
 pub(crate) struct Block {
@@ -53,7 +53,7 @@ impl Block {
         Block { disk, buffer: vec![0; SEGMENT + PAGE as usize], next: [Instant::now(); 2] }
     }
 
-    /// Returns how long a request has to wait. If not at all, counts it.
+    /// Returns how long a request has to wait. If it may run now, charges it to the limits and returns `None`.
     fn throttle(&mut self, direction: Direction, bytes: usize) -> Option<Duration> {
         let limits = self.disk.limits();
         let index = direction as usize;
@@ -61,7 +61,7 @@ impl Block {
         let share = |amount: usize, limit: Option<u64>| limit.map_or(0.0, |limit| amount as f64 / limit.max(1) as f64);
         let cost = Duration::from_secs_f64(share(bytes, limits.bytes[index]).max(share(1, limits.requests[index])));
         if cost > Duration::ZERO && self.next[index] > now {
-            // Not longer: the limits may change.
+            // Wait at most a second, because the limits may change.
             return Some((self.next[index] - now).min(Duration::from_secs(1)));
         }
         let earliest = now.checked_sub(BURST).unwrap_or(now);
@@ -136,7 +136,8 @@ impl Device for Block {
             let code = match done {
                 Ok(()) => OK,
                 Err(error) if error.get_ref().is_some_and(|cause| cause.is::<Shrunk>()) => return Err(error.into()),
-                // Never a flush: the host has dropped the pages then, and a second one would only seem to succeed.
+                // A flush never gets here: the host has dropped the pages by then, so a retry would only seem to
+                // succeed.
                 Err(error) if is_full(&error) => {
                     queues.put_back(0);
                     let why = format!(

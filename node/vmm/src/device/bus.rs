@@ -51,7 +51,7 @@ impl Bus {
         self.functions.iter().try_for_each(|function| function.spawn_thread(events))
     }
 
-    /// The place and the offset in its configuration space that a data port leads to.
+    /// Returns the slot, and the offset in its configuration space, that an access to a PCI data port addresses.
     fn configured(&self, port: u16) -> Option<(Slot, u64)> {
         let [register, device, bus, flags] = self.selected.load(SeqCst).to_le_bytes();
         let offset = u64::from(register & 0xfc) + u64::from(port - PCI_DATA_PORT);

@@ -86,7 +86,8 @@ impl Device for Console {
         while let Some(&(port, event)) = self.waiting.front()
             && let Some(mut chain) = queues.pop(TO_GUEST)?
         {
-            let name = NAMES.get(port as usize).filter(|_| event == PORT_NAME).map_or(&[][..], |name| name.as_bytes());
+            let name = if event == PORT_NAME { NAMES.get(port as usize) } else { None };
+            let name = name.map_or(&[][..], |name| name.as_bytes());
             let message = [&port.to_le_bytes()[..], &event.to_le_bytes(), &1u16.to_le_bytes(), name].concat();
             ensure!(chain.writable.write_all(&message).is_ok(), "a buffer is too small for a message");
             queues.finish(TO_GUEST, &chain)?;

@@ -42,7 +42,7 @@ impl Tap {
         Ok(Tap { file, config: config.clone() })
     }
 
-    /// Broadcasts a request of reverse ARP (RFC 903) from the guest's address, by which switches learn where it is.
+    /// Broadcasts a reverse ARP request (RFC 903) from the guest's MAC address, so that switches learn its location.
     pub(crate) fn announce(&self) {
         let mac = &self.config.mac[..];
         let request = [0x80, 0x35, 0, 1, 0x08, 0, 6, 4, 0, 3];
@@ -57,8 +57,8 @@ pub(crate) struct Net {
     buffer: Vec<u8>,
     /// The flags last set on the tap (`TUN_F_*`).
     offloads: u32,
-    /// The address that the driver has read, if that is another than the card has. Such a guest is a copy that still takes itself
-    /// for its source, so its link is down until the driver starts again.
+    /// The MAC address that the driver has read, if it differs from the card's. The guest is then a resumed copy that
+    /// still uses the address of its original, so its link stays down until the driver restarts.
     former_mac: Option<[u8; 6]>,
 }
 
@@ -67,7 +67,7 @@ impl Net {
         Net { tap, buffer: vec![0; MAX_FRAME], offloads: 0, former_mac: None }
     }
 
-    fn follow(&mut self, features: u64) -> Result<()> {
+    fn apply_offloads(&mut self, features: u64) -> Result<()> {
         let pairs = [(GUEST_CHECKSUM, TUN_F_CSUM), (GUEST_TSO4, TUN_F_TSO4), (GUEST_TSO6, TUN_F_TSO6)];
         let accepted = pairs.iter().filter(|(feature, _)| features & GUEST_CHECKSUM != 0 && features & feature != 0);
         let offloads = accepted.fold(0, |all, (_, flag)| all | flag);
@@ -81,7 +81,9 @@ impl Net {
         while let Some(mut chain) = queues.pop(TRANSMIT)? {
             let length = chain.readable.len();
             ensure!(length >= HEADER, "a packet is shorter than its header");
-            if let Some(frame) = self.buffer.get_mut(..length).filter(|_| self.former_mac.is_none()) {
+            if self.former_mac.is_none()
+                && let Some(frame) = self.buffer.get_mut(..length)
+            {
                 chain.readable.read_exact(frame)?;
                 // The host drops what is invalid, and everything while the tap is down.
                 let _ = (&self.tap.file).write(frame);
@@ -100,16 +102,16 @@ impl Net {
                 Ok(length) if length >= HEADER => length,
                 other => {
                     queues.put_back(RECEIVE);
-                    // A tap that was deleted would never keep its reader waiting.
+                    // Poll only after `WouldBlock`: a deleted tap is always readable, and the thread would spin.
                     return Ok(other.is_err_and(|error| error.kind() == ErrorKind::WouldBlock));
                 }
             };
             if length > chain.writable.len().min(MAX_FRAME) {
-                // The rest is left for the next call, so that a flood of these cannot keep the VM from halting.
+                // Drop the packet and return, so that a flood of oversized packets cannot keep the VM from halting.
                 queues.put_back(RECEIVE);
                 return Ok(true);
             }
-            // The packet is in one chain.
+            // Set `num_buffers`: the packet is in one chain.
             self.buffer[HEADER - 2..HEADER].copy_from_slice(&1u16.to_le_bytes());
             chain.writable.write_all(&self.buffer[..length])?;
             queues.finish(RECEIVE, &chain)?;
@@ -140,7 +142,7 @@ impl Device for Net {
     }
 
     fn work(&mut self, queues: &mut Queues<'_>) -> Result<Wait> {
-        self.follow(queues.features.unwrap_or(0))?;
+        self.apply_offloads(queues.features.unwrap_or(0))?;
         self.transmit(queues)?;
         let files = self.receive(queues)?.then(|| (self.tap.file.as_raw_fd(), POLLIN)).into_iter().collect();
         Ok(Wait { files, ..Wait::default() })

@@ -48,7 +48,7 @@ pub(crate) struct FunctionState {
 
 struct Inner {
     registers: Registers,
-    /// Those that the guest has enabled.
+    /// The queues that the guest has enabled.
     queues: Vec<Option<Queue>>,
     device: Box<dyn Device>,
 }
@@ -98,7 +98,7 @@ impl Function {
         })
     }
 
-    /// Where the guest says that any of the queues has new chains.
+    /// The address to which the guest writes when any queue has new chains.
     pub(crate) fn notify_address(&self) -> u64 {
         u64::from(self.slot.address()) + NOTIFY
     }
@@ -123,7 +123,7 @@ impl Function {
         }
     }
 
-    /// Reads at an offset from its address.
+    /// Reads at an offset in the function's BAR.
     pub(super) fn read(&self, offset: u64, data: &mut [u8]) {
         let inner = lock(&self.inner);
         match offset {
@@ -131,7 +131,7 @@ impl Function {
             DEVICE..NOTIFY => copy(&inner.device.config(), offset - DEVICE, data),
             MSIX_TABLE..MSIX_PENDING => copy(&inner.registers.msix.table(), offset - MSIX_TABLE, data),
             MSIX_PENDING.. => copy(&inner.registers.msix.pending(), offset - MSIX_PENDING, data),
-            // The interrupt status means nothing with MSI-X, and there is no other way.
+            // The interrupt status is unused with MSI-X, the only supported kind of interrupt.
             ISR..DEVICE | NOTIFY..MSIX_TABLE => data.fill(0),
         }
     }
@@ -144,8 +144,8 @@ impl Function {
             COMMON..ISR => match inner.registers.common.write(offset - COMMON, data, self.features) {
                 Some(Change::Reset) => self.reset_device(inner),
                 Some(Change::Enabled(index)) => {
-                    let queue = inner.registers.common.queue(index, (0, 0), self.kind, self.memory);
-                    inner.queues[index] = Some(queue.map_err(|error| self.blame(error))?);
+                    let queue = inner.registers.common.queue(index, 0, 0, self.kind, self.memory);
+                    inner.queues[index] = Some(queue.map_err(|error| self.with_device_context(error))?);
                 }
                 None => {}
             },
@@ -157,7 +157,7 @@ impl Function {
         Ok(())
     }
 
-    fn blame(&self, error: anyhow::Error) -> anyhow::Error {
+    fn with_device_context(&self, error: anyhow::Error) -> anyhow::Error {
         error.context(format!(
             "the guest was stopped at its {} ({:02x}:{:02x}.0)",
             self.kind.name, self.slot.bus, self.slot.device
@@ -188,7 +188,7 @@ impl Function {
         self.wake();
     }
 
-    /// Returns once the device has ended the request that it is at.
+    /// Halts the device. Returns once it has finished its current request.
     pub(super) fn halt(&self) {
         self.halts.store(true, SeqCst);
         drop(lock(&self.inner));
@@ -201,12 +201,13 @@ impl Function {
             return Ok(Wait::default());
         }
         let mut open = Queues::new(self.memory, registers.common.accepted(), queues, &self.halts);
-        let mut wait = device.work(&mut open).map_err(|error| self.blame(error))?;
+        let mut wait = device.work(&mut open).map_err(|error| self.with_device_context(error))?;
         if open.is_cut_short() {
             wait.timeout = Some(Duration::ZERO);
         }
         for (index, is_used) in open.used.into_iter().enumerate() {
-            if let Some(queue) = queues[index].as_mut().filter(|_| is_used)
+            if let Some(queue) = &mut queues[index]
+                && is_used
                 && queue.needs_notification(self.memory)?
             {
                 registers.msix.send(registers.common.vector(index), &*self.interrupts);
@@ -222,7 +223,7 @@ impl Function {
             let _ = function.notified.read();
             let mut wait = function.work().unwrap_or_else(|error| sys::fail(format_args!("{error:#}")));
             if let Some(problem) = wait.full {
-                // It retries when the VM resumes.
+                // The device retries the request when the VM resumes.
                 function.halts.store(true, SeqCst);
                 let _ = events.send(Event::Full(problem));
             }
@@ -253,8 +254,9 @@ impl Function {
         ensure!(fits, "it had another device in place of a {name}");
         let missing = common.accepted().unwrap_or(0) & !self.features;
         ensure!(missing == 0, "its {name} had features that are unsupported here ({missing:#x})");
-        for (index, position) in saved.positions.into_iter().enumerate() {
-            let queue = common.is_enabled(index).then(|| common.queue(index, position, self.kind, self.memory));
+        for (index, (next_avail, next_used)) in saved.positions.into_iter().enumerate() {
+            let queue =
+                common.is_enabled(index).then(|| common.queue(index, next_avail, next_used, self.kind, self.memory));
             inner.queues[index] = queue.transpose()?;
         }
         inner.registers = saved.registers;

@@ -120,7 +120,10 @@ fn check<'a>(memory: &'a Memory, queue: &Queue, chain: DescriptorChain<&Memory>)
         if length == 0 {
             continue;
         }
-        let end = address.checked_add(length as u64).filter(|_| memory.check_range(GuestAddress(address), length));
+        let end = match address.checked_add(length as u64) {
+            Some(end) if memory.check_range(GuestAddress(address), length) => Some(end),
+            Some(_) | None => None,
+        };
         let end =
             end.with_context(|| format!("a buffer of {length} bytes at {address:#x} is outside of the memory"))?;
         let overlaps = structures(queue).iter().any(|range| address < range.end && range.start < end);
@@ -135,12 +138,12 @@ fn check<'a>(memory: &'a Memory, queue: &Queue, chain: DescriptorChain<&Memory>)
 /// The queues of a device, for one call of [`Device::work`](super::Device::work).
 pub(crate) struct Queues<'a> {
     pub(super) memory: &'a Memory,
-    /// Those that its driver has accepted; `None` while it has no driver.
+    /// The features that the driver has accepted; `None` while the device has no driver.
     pub(super) features: Option<u64>,
     queues: &'a mut [Option<Queue>],
     halts: &'a AtomicBool,
     taken: Vec<usize>,
-    /// Whether each has finished chains.
+    /// For each queue, whether chains were finished.
     pub(super) used: Vec<bool>,
 }
 
@@ -163,12 +166,15 @@ impl<'a> Queues<'a> {
 
     /// Takes the next chain. It must be passed to [`Self::finish`], or be [put back](Self::put_back).
     pub(super) fn pop(&mut self, index: usize) -> Result<Option<Chain<'a>>> {
-        let may = self.features.is_some() && self.taken[index] < BATCH && !self.halts.load(SeqCst);
-        let Some(queue) = self.queues[index].as_mut().filter(|_| may) else { return Ok(None) };
+        let may_take = self.features.is_some() && self.taken[index] < BATCH && !self.halts.load(SeqCst);
+        if !may_take {
+            return Ok(None);
+        }
+        let Some(queue) = &mut self.queues[index] else { return Ok(None) };
         let next =
             |queue: &mut Queue| queue.iter(self.memory).map(|mut chains| chains.next()).context("the queue is invalid");
         let mut chain = next(queue)?;
-        // The guest may have added one before it saw that it has to say so.
+        // The guest may have added a chain before it saw that notifications are enabled again.
         if chain.is_none() && queue.enable_notification(self.memory)? {
             chain = next(queue)?;
         }

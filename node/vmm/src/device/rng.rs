@@ -10,7 +10,7 @@ use crate::jail::Role;
 use crate::sys;
 
 /// The most bytes for one request.
-const MOST: usize = 4096;
+const MAX_REQUEST_BYTES: usize = 4096;
 
 pub(crate) struct Rng;
 
@@ -21,7 +21,7 @@ impl Device for Rng {
 
     fn work(&mut self, queues: &mut Queues<'_>) -> Result<Wait> {
         while let Some(mut chain) = queues.pop(0)? {
-            let mut bytes = vec![0; chain.writable.len().min(MOST)];
+            let mut bytes = vec![0; chain.writable.len().min(MAX_REQUEST_BYTES)];
             let count = sys::random(&mut bytes);
             chain.writable.write_all(&bytes[..count])?;
             queues.finish(0, &chain)?;

@@ -1,6 +1,7 @@
 //! The serial port, a 16550A. Its output goes to a log, and to one client at a time.
 //!
-//! The guest never waits for either, and can fill neither the host's memory nor its disk: what does not fit is dropped.
+//! The guest never waits for the log or the client, and cannot fill the host's memory or disk: excess output is
+//! dropped.
 
 use std::collections::VecDeque;
 use std::convert::Infallible;
@@ -29,10 +30,10 @@ use crate::sys;
 
 /// Bytes that may wait for the log, and for a client.
 const MAX_WAITING: usize = 256 << 10;
-/// The size in bytes from which the log replaces the old one.
+/// Size in bytes above which the log is rotated.
 const MAX_LOG: u64 = 1 << 20;
 /// How long output is collected, and how long input waits while the guest's FIFO is full.
-const PAUSE: Duration = Duration::from_millis(2);
+const BATCH_INTERVAL: Duration = Duration::from_millis(2);
 
 #[derive(Clone)]
 struct Line(Arc<dyn Interrupts>);
@@ -66,11 +67,11 @@ impl Write for Output {
     }
 }
 
-/// Where output goes.
+/// The destinations of the output.
 struct Outlets {
     log: File,
     old_log: File,
-    /// With what it has not read yet.
+    /// The connected client, and the output that it has not read yet.
     client: Option<(UnixStream, VecDeque<u8>)>,
 }
 
@@ -157,7 +158,7 @@ impl Serial {
     }
 
     pub(super) fn reset(&self) {
-        // Its FIFO is empty, so it fits.
+        // This cannot fail, because the default state has an empty FIFO.
         let _ = self.restore(SerialState(vm_superio::SerialState::default()));
     }
 
@@ -193,7 +194,7 @@ impl Serial {
         let mut input = vec![0; if self.halts.load(SeqCst) { 0 } else { port.fifo_capacity() }];
         let (wait, has_left) = if input.is_empty() {
             (
-                ((client.as_raw_fd(), events), Some(10 * PAUSE)),
+                ((client.as_raw_fd(), events), Some(10 * BATCH_INTERVAL)),
                 sys::poll(&[(client.as_raw_fd(), 0)], Some(Duration::ZERO)),
             )
         } else {
@@ -214,7 +215,7 @@ impl Serial {
         let serve = move || loop {
             let _ = serial.wake.read();
             let (file, timeout) = serial.work();
-            std::thread::sleep(PAUSE);
+            std::thread::sleep(BATCH_INTERVAL);
             sys::poll(&[file, (serial.wake.as_raw_fd(), POLLIN)], timeout);
         };
         jail::spawn("serial port".to_owned(), Role::Serial, serve).map(drop)

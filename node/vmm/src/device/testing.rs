@@ -93,7 +93,7 @@ impl Host {
         Ok(client)
     }
 
-    /// One of each type, in rotation.
+    /// Returns a device of the type that `number` selects.
     pub(super) fn device(&self, number: u8) -> Result<Box<dyn Device>> {
         Ok(match number % 7 {
             0 => Box::new(Block::new(Arc::clone(&self.disk))),
@@ -123,7 +123,7 @@ pub(super) fn structures(queue: usize) -> [u64; 3] {
 }
 
 impl Driver {
-    /// A device that nobody has set up. All of one thread have the same memory.
+    /// Returns a driver whose device is not set up yet. All drivers of one thread share their memory.
     pub(super) fn unready(device: Box<dyn Device>) -> Result<Self> {
         let memory = SHARED.with(|memory| *memory);
         let sent = Arc::<Sent>::default();
@@ -176,7 +176,7 @@ impl Driver {
             table.store(index % QUEUE_SIZE, Descriptor::new(*address, *length, *flags, next).into())?;
         }
         self.descriptors[queue] = (head + chain.len() as u16) % QUEUE_SIZE;
-        // That sets its position to zero.
+        // `AvailRing::new` resets the index, so it is restored below.
         let ring = AvailRing::new(self.memory, ring, QUEUE_SIZE);
         ring.ring().ref_at(usize::from(position % QUEUE_SIZE))?.store(head);
         ring.idx().store(position.wrapping_add(1));
@@ -232,8 +232,8 @@ fn take_number(input: &mut &[u8], size: usize) -> u64 {
     number(&take(input, size))
 }
 
-/// Runs any bytes as a guest and a host that do anything to a device, which the first byte chooses. The device may refuse to go
-/// on, but must neither panic nor hang.
+/// Interprets the input as arbitrary actions of a guest and a host on the device that its first byte selects. The
+/// device may fail, but must neither panic nor hang.
 #[cfg_attr(not(feature = "fuzz"), allow(unreachable_pub))]
 pub fn fuzz(input: &[u8]) {
     let _refused = run(input);
@@ -275,7 +275,7 @@ fn run(mut input: &[u8]) -> Result<()> {
             },
         }
         driver.work()?;
-        // A guest can cause any number of them.
+        // Limit memory use: a guest can cause any number of interrupts.
         lock(&driver.sent.0).clear();
     }
     Ok(())

@@ -38,7 +38,7 @@ pub(crate) enum Event {
     Full(String),
 }
 
-/// What all devices of one type have.
+/// The constant properties of a device type.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Kind {
     pub(super) name: &'static str,
@@ -82,8 +82,8 @@ pub(crate) trait Device: Send {
     /// Forgets everything about its driver.
     fn reset(&mut self) {}
 
-    /// Does all that can be done without waiting for the guest or the host. It is also called without a reason, and while it has
-    /// no driver: all queues are empty then.
+    /// Does all work that needs no waiting for the guest or the host. May be called spuriously, and while the device
+    /// has no driver: all queues are empty then.
     ///
     /// # Errors
     /// The guest has to be stopped.

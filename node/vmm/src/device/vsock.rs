@@ -25,7 +25,7 @@ const TO_GUEST: usize = 0;
 const FROM_GUEST: usize = 1;
 /// The most connections that each side may begin, so that the guest cannot lock the host out.
 const MAX_CONNECTIONS: usize = 256;
-/// The most packets without data that wait for the guest. Its own packets then wait, too.
+/// Limit on queued control packets for the guest. At the limit, packets from the guest are not processed.
 const MAX_WAITING: usize = 1024;
 /// The largest payload, and the longest line of a client, in bytes.
 const MAX_PAYLOAD: usize = 64 << 10;
@@ -41,7 +41,7 @@ pub(crate) struct Vsock {
     /// Clients that have not named a port yet, with what they have sent.
     clients: Vec<(UnixStream, Vec<u8>)>,
     connections: BTreeMap<Ports, Connection>,
-    /// Packets without data for the guest, with their flags.
+    /// Queued control packets for the guest, with their flags.
     waiting: VecDeque<(Ports, Operation, u32)>,
     /// How many connections the host has begun.
     begun: u32,
@@ -77,7 +77,9 @@ impl Vsock {
             let named = str::from_utf8(&line).ok().and_then(|line| line.strip_prefix("CONNECT ")?.trim().parse().ok());
             if has_more {
                 self.clients.push((client, line));
-            } else if let Some(guest) = named.filter(|_| byte == *b"\n") {
+            } else if let Some(guest) = named
+                && byte == *b"\n"
+            {
                 self.begun = self.begun.wrapping_add(1);
                 let ports = Ports { host: FIRST_PORT + self.begun % FIRST_PORT, guest };
                 self.connections.insert(ports, Connection::asking(client));
@@ -113,7 +115,7 @@ impl Vsock {
                 }
                 None => Some(Operation::Reset),
             },
-            // The guest may still read what came before the end.
+            // Send no reset: the guest may still be reading data that arrived before the connection ended.
             (Some(Operation::Reset | Operation::CreditUpdate), None) => None,
             (Some(_), None) | (None, _) => Some(Operation::Reset),
         };
@@ -188,7 +190,7 @@ impl Device for Vsock {
             queues.finish(FROM_GUEST, &chain)?;
         }
         self.send_waiting(queues)?;
-        // No data before the answer that opens its connection.
+        // Send control packets first: data must not precede the response that opens its connection.
         let has_space = self.waiting.is_empty() && self.send_data(queues)?;
         let waiting = &mut self.waiting;
         self.connections.retain(|ports, connection| {
@@ -208,7 +210,8 @@ impl Device for Vsock {
 
     fn restore(&mut self, saved: &[u8]) -> Result<()> {
         let (begun, known): (u32, Vec<Ports>) = rmp_serde::from_slice(saved)?;
-        (self.begun, self.waiting) = (begun, known.into_iter().map(|ports| (ports, Operation::Reset, 0)).collect());
+        self.begun = begun;
+        self.waiting = known.into_iter().map(|ports| (ports, Operation::Reset, 0)).collect();
         Ok(())
     }
 }

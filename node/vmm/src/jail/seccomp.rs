@@ -1,4 +1,4 @@
-//! The system calls that each thread may make. Any other one is not made, and ends the process.
+//! The system calls that each thread may make. Any other call is blocked, and terminates the process.
 
 use std::collections::BTreeMap;
 
@@ -25,7 +25,7 @@ pub(crate) enum Role {
 }
 
 /// Memory, locks, time, and descriptors that are open already.
-const ALL: &[c_long] = &[
+const COMMON_CALLS: &[c_long] = &[
     SYS_brk,
     SYS_munmap,
     SYS_mremap,
@@ -95,7 +95,8 @@ fn filter(role: Role) -> Result<BpfProgram> {
     let only = |argument, operator, value| -> Result<SeccompRule> {
         Ok(SeccompRule::new(vec![SeccompCondition::new(argument, SeccompCmpArgLen::Dword, operator, value)?])?)
     };
-    let mut rules: BTreeMap<_, _> = ALL.iter().copied().chain(role.calls()).map(|call| (call, Vec::new())).collect();
+    let mut rules: BTreeMap<_, _> =
+        COMMON_CALLS.iter().copied().chain(role.calls()).map(|call| (call, Vec::new())).collect();
     let requests = role.requests().into_iter().map(|request| only(1, MaskedEq(REQUEST), request));
     rules.insert(SYS_ioctl, requests.collect::<Result<_>>()?);
     rules.insert(SYS_mmap, vec![only(2, MaskedEq(PROT_EXEC as u64), 0)?]);

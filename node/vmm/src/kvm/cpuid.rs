@@ -49,7 +49,7 @@ const FEATURES: [(u32, u32, usize); 16] = [
     (0x8000_0021, 0, 0),
 ];
 
-/// What all processors of a guest have that boots on this host.
+/// Returns the CPUID entries that all processors share in a guest that boots on this host.
 pub(crate) fn of_host(kvm: &Kvm) -> Result<Vec<kvm_cpuid_entry2>> {
     let supported = kvm.get_supported_cpuid(KVM_MAX_CPUID_ENTRIES)?.as_slice().to_vec();
     Ok(offered(supported, kvm.check_extension(Cap::TscDeadlineTimer)))
@@ -71,11 +71,17 @@ fn offered(mut entries: Vec<kvm_cpuid_entry2>, has_timer: bool) -> Vec<kvm_cpuid
             }
             // No cache is shared.
             (4 | 0x8000_001d, _) => entry.eax &= 0x3fff,
-            (7, 0) => (entry.ecx, entry.edx) = (entry.ecx & !SHADOW_STACK, entry.edx & !(BRANCH_TRACKING | AMX)),
+            (7, 0) => {
+                entry.ecx &= !SHADOW_STACK;
+                entry.edx &= !(BRANCH_TRACKING | AMX);
+            }
             (7, 1) => entry.eax &= !AMX_FP16,
             (0xd, 0) => entry.eax &= !AMX_STATE,
             (0xa | 0xb | 0x1f | 0x8000_000a | 0x8000_001e | 0x8000_0022, _) | (0xd, 17 | 18) => {
-                (entry.eax, entry.ebx, entry.ecx, entry.edx) = (0, 0, 0, 0);
+                entry.eax = 0;
+                entry.ebx = 0;
+                entry.ecx = 0;
+                entry.edx = 0;
             }
             (0x8000_0001, _) => entry.ecx &= !(CMP_LEGACY | SVM | TOPOLOGY_EXTENSIONS | PERFORMANCE_COUNTERS),
             // One core.
@@ -86,7 +92,7 @@ fn offered(mut entries: Vec<kvm_cpuid_entry2>, has_timer: bool) -> Vec<kvm_cpuid
     entries
 }
 
-/// The same with the number of one processor.
+/// Returns the `common` entries with the APIC ID of one processor.
 pub(super) fn of_vcpu(common: &[kvm_cpuid_entry2], id: u32) -> Vec<kvm_cpuid_entry2> {
     let own = |entry: &kvm_cpuid_entry2| match entry.function {
         1 => kvm_cpuid_entry2 { ebx: entry.ebx & 0xffff | 1 << 16 | id << 24, ..*entry },

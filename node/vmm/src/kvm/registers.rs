@@ -22,7 +22,7 @@ const LINT0_MASK: usize = 0x352;
 
 /// The model-specific registers to save, in the order in which they are restored.
 pub(super) fn msrs(kvm: &Kvm) -> Result<Vec<u32>> {
-    // Those of VMX, Hyper-V, SVM and performance counters belong to features that the guest does not have.
+    // Skip the MSRs of VMX, Hyper-V, SVM and performance counters: the guest does not have these features.
     let is_used = |index: &u32| !matches!(index, 0x480..=0x491 | 0x4000_0000..=0x4000_01ff | 0xc000_0104 | 0xc001_0117 | 0x345 | 0x38d..=0x390);
     let mut all: Vec<u32> = kvm.get_msr_index_list()?.as_slice().iter().copied().filter(is_used).collect();
     // KVM has MTRRs, but does not list them.
@@ -54,7 +54,7 @@ fn write_msrs(vcpu: &VcpuFd, mut values: &[(u32, u64)]) -> Result<()> {
         let batch = &values[..values.len().min(KVM_MAX_MSR_ENTRIES - 1)];
         let count = vcpu.set_msrs(&list(batch.iter().copied())?)?;
         if let Some(&(index, value)) = batch.get(count) {
-            // It was never used, or cannot change.
+            // A rejected MSR is harmless if the guest never set it, or if it already has this value.
             let is_harmless = value == 0 || read_msrs(vcpu, &[index])? == [(index, value)];
             ensure!(is_harmless, "this host's processor rejects {value:#x} in register {index:#x}");
         }
@@ -92,10 +92,19 @@ pub(super) fn enter(vcpu: &VcpuFd, memory: &Memory, entry: u64) -> Result<()> {
     let data = kvm_segment { selector: 0x18, type_: 0x3, db: 1, ..flat };
     let mut special = vcpu.get_sregs()?;
     special.cs = kvm_segment { selector: 0x10, type_: 0xb, l: 1, ..flat };
-    (special.ds, special.es, special.fs, special.gs, special.ss) = (data, data, data, data, data);
-    (special.gdt.base, special.gdt.limit, special.idt.limit) = (GDT, 31, 0);
-    // Protection and paging; large addresses; long mode.
-    (special.cr0, special.cr3, special.cr4, special.efer) = (0x8000_0011, table(0), 0x20, 0x500);
+    special.ds = data;
+    special.es = data;
+    special.fs = data;
+    special.gs = data;
+    special.ss = data;
+    special.gdt.base = GDT;
+    special.gdt.limit = 31;
+    special.idt.limit = 0;
+    // CR0: protected mode and paging. CR4: physical address extension. EFER: long mode.
+    special.cr0 = 0x8000_0011;
+    special.cr3 = table(0);
+    special.cr4 = 0x20;
+    special.efer = 0x500;
     vcpu.set_sregs(&special)?;
     Ok(vcpu.set_regs(&kvm_regs { rip: entry, rsp: STACK, rsi: BOOT_PARAMETERS, rflags: 2, ..kvm_regs::default() })?)
 }
@@ -117,7 +126,7 @@ pub(super) struct Registers {
 impl Registers {
     pub(super) fn read(vcpu: &VcpuFd, msrs: &[u32]) -> Result<Self> {
         Ok(Registers {
-            // First: it delivers signals from other processors, which change the rest.
+            // Read this first: doing so delivers pending INIT and SIPI signals, which change the other registers.
             run_state: vcpu.get_mp_state()?,
             general: vcpu.get_regs()?,
             special: vcpu.get_sregs()?,
@@ -132,14 +141,14 @@ impl Registers {
 
     pub(super) fn write(&self, vcpu: &VcpuFd) -> Result<()> {
         vcpu.set_regs(&self.general).context("set the general registers")?;
-        // Before the APIC, whose mode they hold.
+        // Before the APIC, because the special registers hold its mode.
         vcpu.set_sregs(&self.special).context("set the special registers")?;
-        // After those, which can make the first processor runnable.
+        // After the special registers, because setting those can make the first processor runnable.
         vcpu.set_mp_state(self.run_state).context("set the run state")?;
         sys::set_xsave(vcpu, &self.extended).context("set the extended registers")?;
         vcpu.set_xcrs(&self.extended_control).context("set the extended control registers")?;
         vcpu.set_debug_regs(&self.debug).context("set the debug registers")?;
-        // Before the MSRs: it decides whether there is a deadline.
+        // Before the MSRs, because the APIC's timer mode decides whether the TSC deadline is accepted.
         vcpu.set_lapic(&self.apic).context("set the local APIC")?;
         write_msrs(vcpu, &self.msrs)?;
         // Last: setting the general registers drops an exception that is pending.

@@ -17,15 +17,15 @@ use crate::jail::{self, Role};
 use crate::sys;
 
 /// A signal that arrives just before a thread enters the guest is lost, so it is repeated after this time.
-const SIGNAL_AGAIN: Duration = Duration::from_millis(1);
+const SIGNAL_RETRY_INTERVAL: Duration = Duration::from_millis(1);
 
 pub(crate) struct Vcpus {
     /// Each is locked by its thread while that runs the guest.
     fds: Vec<Mutex<VcpuFd>>,
     threads: OnceLock<Vec<JoinHandle<()>>>,
     halts: AtomicBool,
-    /// Whether the guest has asked for a reset or to be turned off, and waits for that.
-    pub(crate) has_asked: AtomicBool,
+    /// Whether the guest has requested a reset or power-off that has not happened yet.
+    pub(crate) has_requested_stop: AtomicBool,
     /// How many threads run the guest.
     running: Mutex<usize>,
     changed: Condvar,
@@ -41,7 +41,7 @@ impl Vcpus {
             fds,
             threads: OnceLock::new(),
             halts: true.into(),
-            has_asked: false.into(),
+            has_requested_stop: false.into(),
             running: Mutex::new(0),
             changed: Condvar::new(),
         }
@@ -58,7 +58,7 @@ impl Vcpus {
             let vcpus = Arc::clone(self);
             let bus = Arc::clone(bus);
             let events = events.clone();
-            // As QEMU calls them: the agent finds them by that.
+            // Use QEMU's thread names, by which the agent finds the vCPU threads.
             jail::spawn(format!("CPU {id}/KVM"), Role::Processor, move || vcpus.serve(id, &bus, &events))
         };
         let threads = (0..self.fds.len()).map(spawn).collect::<Result<_>>()?;
@@ -80,11 +80,12 @@ impl Vcpus {
             for thread in self.threads.get().into_iter().flatten() {
                 let _ = thread.kill(SIGRTMIN());
             }
-            running = self.changed.wait_timeout(running, SIGNAL_AGAIN).expect("a panic terminates the process").0;
+            running =
+                self.changed.wait_timeout(running, SIGNAL_RETRY_INTERVAL).expect("a panic terminates the process").0;
         }
     }
 
-    /// Keeps the guest from taking a pause for a lockup.
+    /// Tells the guest that it was paused, so that it does not report a soft lockup.
     pub(crate) fn notify_pause(&self) {
         // It fails until the guest uses KVM's clock.
         for vcpu in self.each() {
@@ -106,7 +107,7 @@ impl Vcpus {
 
     fn run_until_halted(&self, vcpu: &mut VcpuFd, bus: &Bus, events: &Sender<Event>) {
         loop {
-            // KVM is entered once more in any case: it ends the last access to a device only then.
+            // Enter KVM once more even when halting, because only that completes the last device access.
             let halts = self.halts.load(SeqCst);
             vcpu.set_kvm_immediate_exit(halts.into());
             let mut event = None;
@@ -119,7 +120,7 @@ impl Vcpus {
                 Ok(VcpuExit::Shutdown) => event = Some(Event::Reset),
                 Ok(exit) => sys::fail(format_args!("the guest did something that KVM cannot run: {exit:?}")),
                 Err(error) if error.errno() == EINTR && halts => return,
-                // Some kernels say that if a signal interrupts the very first run.
+                // Some kernels return `ENOMEM` if a signal interrupts the very first run.
                 Err(error) if error.errno() == ENOMEM && self.halts.load(SeqCst) => return,
                 Err(error) if [EINTR, EAGAIN].contains(&error.errno()) => {}
                 Err(error) => sys::fail(format_args!("KVM cannot run the guest: {error}")),
@@ -127,7 +128,7 @@ impl Vcpus {
             match event {
                 Some(Event::Panic) => drop(events.send(Event::Panic)),
                 // Only the first processor's request is honoured: the others would reset the VM again.
-                Some(event) if !self.has_asked.swap(true, SeqCst) => {
+                Some(event) if !self.has_requested_stop.swap(true, SeqCst) => {
                     self.halts.store(true, SeqCst);
                     let _ = events.send(event);
                 }

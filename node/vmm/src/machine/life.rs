@@ -23,12 +23,12 @@ use crate::memory::Pages;
 use crate::protocol::{Notice, Processor, Stage};
 
 /// A guest that resets this often within this time cannot boot.
-const RESETS: usize = 10;
+const MAX_RESETS: usize = 10;
 const RESET_WINDOW: Duration = Duration::from_secs(10);
-/// The newest connections that get notices. Those of an agent that was killed are found only when there is one.
-const WATCHERS: usize = 4;
+/// Number of watchers that are kept, newest first. A dead agent's connection is detected only by the next notice.
+const MAX_WATCHERS: usize = 4;
 
-/// What changes with the stage.
+/// The state that changes together with the stage.
 #[derive(Default)]
 pub(super) struct Life {
     /// The processors of the guest, and their state after a reset. `None` while the VM is empty.
@@ -90,7 +90,7 @@ impl Machine {
         self.vm.vcpus.run();
     }
 
-    /// The processors first: they could give the devices more to do.
+    /// Halts the processors first, because they could give the devices more work.
     fn halt(&self) {
         self.vm.vcpus.halt();
         self.bus.halt();
@@ -118,7 +118,7 @@ impl Machine {
     fn reboot(&self) -> Result<()> {
         let life = lock(&self.life);
         self.halt();
-        self.vm.vcpus.has_asked.store(false, SeqCst);
+        self.vm.vcpus.has_requested_stop.store(false, SeqCst);
         self.bus.reset();
         self.vm.restore(&life.processors.as_ref().context("the VM has no guest")?.1)?;
         self.notify(Notice::Rebooted { agent_began: self.agent.take_began() });
@@ -132,7 +132,7 @@ impl Machine {
     pub(crate) fn watch(&self, watcher: UnixStream) {
         let mut watchers = lock(&self.watchers);
         watchers.insert(0, watcher);
-        watchers.truncate(WATCHERS);
+        watchers.truncate(MAX_WATCHERS);
     }
 
     fn notify(&self, notice: Notice) {
@@ -155,8 +155,8 @@ impl Machine {
                     resets.retain(|at: &Instant| at.elapsed() < RESET_WINDOW);
                     resets.push_back(Instant::now());
                     ensure!(
-                        resets.len() < RESETS,
-                        "the guest has reset {RESETS} times in a row: its kernel cannot start"
+                        resets.len() < MAX_RESETS,
+                        "the guest has reset {MAX_RESETS} times in a row: its kernel cannot start"
                     );
                     self.reboot().context("the guest cannot reboot")?;
                 }

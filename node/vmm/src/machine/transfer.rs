@@ -34,8 +34,8 @@ struct Saved {
 impl Machine {
     /// The state of a paused VM.
     fn state(&self, life: &Life) -> Result<Vec<u8>> {
-        // Elsewhere, it would wait for that for ever.
-        ensure!(!self.vm.vcpus.has_asked.load(SeqCst), "the guest is about to reboot or power off");
+        // The request is not part of the state, so the restored guest would wait for it forever.
+        ensure!(!self.vm.vcpus.has_requested_stop.load(SeqCst), "the guest is about to reboot or power off");
         let saved = Saved {
             memory: memory::size(self.memory),
             generation: self.generation,
@@ -49,7 +49,7 @@ impl Machine {
         Ok(bytes)
     }
 
-    /// Gives a state to an empty VM that has the memory for it.
+    /// Restores the processors and devices of an empty VM whose memory is already loaded.
     fn accept(&self, life: &mut Life, state: &[u8]) -> Result<()> {
         let state = state.strip_prefix(&[FORMAT]).context("it was saved by a later release, or it is damaged")?;
         let saved: Saved = rmp_serde::from_slice(state).context("its state is damaged")?;
@@ -107,7 +107,8 @@ impl Machine {
         Ok(Round { sent, left: unsent.bytes() })
     }
 
-    /// The lock is not held meanwhile: rounds continue, and the guest may be paused or resumed.
+    /// Halts the processors for a time. The lock is not held meanwhile: rounds continue, and the guest may be paused or
+    /// resumed.
     pub(crate) fn stall(&self, time: Duration) {
         {
             let life = lock(&self.life);
@@ -118,12 +119,12 @@ impl Machine {
         }
         std::thread::sleep(time.min(MAX_STALL));
         let _life = lock(&self.life);
-        if self.stage() == Stage::Running && !self.vm.vcpus.has_asked.load(SeqCst) {
+        if self.stage() == Stage::Running && !self.vm.vcpus.has_requested_stop.load(SeqCst) {
             self.vm.vcpus.run();
         }
     }
 
-    /// A request that was overtaken by the end of its move must not pause the guest.
+    /// Pauses the guest for the cutover. Fails if the move has ended meanwhile, so a late request does not pause it.
     pub(crate) fn pause_to_send(&self) -> Result<()> {
         let life = lock(&self.life);
         ensure!(life.unsent.is_some(), "the move has ended");
@@ -134,7 +135,7 @@ impl Machine {
         let (state, pages) = {
             let mut life = lock(&self.life);
             ensure!(life.unsent.is_some() && self.stage() == Stage::Paused, "the move has ended");
-            // First: KVM may write to the memory for this.
+            // Save the state first, because KVM may write to guest memory while doing so.
             let state = self.state(&life)?;
             let mut pages = self.vm.take_changes()?;
             pages.add(&life.unsent.replace(memory::Pages::default()).unwrap_or_default());

@@ -14,8 +14,8 @@ use crate::layout::DEVICES;
 use crate::sys;
 
 /// The most mappings that a file is split into, and the smallest one in bytes.
-const MAPPINGS: u64 = 4096;
-const SMALLEST: u64 = 2 << 20;
+const MAX_MAPPINGS: u64 = 4096;
+const MIN_MAPPING_BYTES: u64 = 2 << 20;
 
 /// The memory takes more space than allowed.
 #[derive(Debug)]
@@ -29,7 +29,7 @@ impl std::fmt::Display for TooLarge {
 
 impl std::error::Error for TooLarge {}
 
-/// Writes an empty file, which may take `limit` bytes, and waits until it is on its disk.
+/// Saves the VM to an empty file, using at most `limit` bytes, and syncs the file.
 pub(crate) fn write(memory: &Memory, state: &[u8], file: &File, limit: Option<u64>) -> Result<()> {
     let mut taken = state.len() as u64;
     copy_out(memory, None, |offset, bytes| {
@@ -43,7 +43,7 @@ pub(crate) fn write(memory: &Memory, state: &[u8], file: &File, limit: Option<u6
     Ok(file.sync_data()?)
 }
 
-/// Makes a file the content of memory that is still zero. Returns the state.
+/// Maps a saved file into guest memory that is still zero. Returns the saved state.
 pub(crate) fn map(memory: &Memory, mut file: &File) -> Result<Vec<u8>> {
     let size = size(memory);
     let length = file.seek(SeekFrom::End(0))?.saturating_sub(size);
@@ -51,7 +51,7 @@ pub(crate) fn map(memory: &Memory, mut file: &File) -> Result<Vec<u8>> {
     let mut state = vec![0; length as usize];
     file.read_exact_at(&mut state, size)?;
     // Holes are left out: the host would keep a page of zeros in its cache for each one that the guest writes to.
-    let granule = (size / MAPPINGS).next_power_of_two().max(SMALLEST);
+    let granule = (size / MAX_MAPPINGS).next_power_of_two().max(MIN_MAPPING_BYTES);
     let mut from = 0;
     while from < size {
         let data = match lseek(file, from.cast_signed(), Whence::SeekData) {

@@ -21,7 +21,7 @@ fn frame(to: &mut impl Write, offset: u64, bytes: &[u8]) -> Result<()> {
     Ok(to.write_all(bytes)?)
 }
 
-/// Sends these `pages`; without any, all that are not zero. Returns how many bytes that were.
+/// Sends these `pages`, or all pages that are not zero if `None`. Returns the number of bytes sent.
 pub(crate) fn send(memory: &Memory, pages: Option<&Pages>, to: impl Write) -> Result<u64> {
     let mut to = BufWriter::with_capacity(CHUNK, to);
     let sent = copy_out(memory, pages, |offset, bytes| frame(&mut to, offset, bytes))?;

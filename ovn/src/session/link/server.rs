@@ -1,4 +1,4 @@
-//! What the server says of itself in the database `_Server`: whether it can be used.
+//! Decides from the status in the database `_Server` whether a server can be used.
 
 use std::collections::BTreeMap;
 

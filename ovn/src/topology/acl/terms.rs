@@ -84,7 +84,7 @@ impl End<'_> {
 
     /// The addresses of all interfaces that use a list.
     fn with_list(&self, name: &AclName) -> Vec<String> {
-        let id = self.net.name.beside(name.clone());
+        let id = self.net.name.in_same_project(name.clone());
         let Some(list) = self.facts.lists.get(&id) else { return Vec::new() };
         let has =
             |net: &&Network| net.ports.iter().any(|p| p.acls.as_ref().is_some_and(|acls| acls.lists.contains(&id)));
@@ -102,7 +102,7 @@ impl End<'_> {
 
     /// The addresses of the network on the other side of a peering.
     fn peer_addresses(&self, network: &NetworkName, peer: &PeerName) -> Vec<String> {
-        let id = self.net.name.beside(network.clone());
+        let id = self.net.name.in_same_project(network.clone());
         let of = self.facts.networks.iter().find(|net| net.name == id);
         let Some(peering) = of.and_then(|net| net.peers.iter().find(|peering| peering.name == *peer)) else {
             return Vec::new();

@@ -38,7 +38,7 @@ fn list(acl: &Acl) -> AccessList {
 pub(super) fn acls(port: &port::Port<'_>) -> Option<PortAcls> {
     let (of_network, inherited) = port.network.acls();
     let own = port.logical.defaults;
-    let of_port = port.logical.acls.iter().map(|name| port.network.beside(name.clone()));
+    let of_port = port.logical.acls.iter().map(|name| port.network.in_same_project(name.clone()));
     let lists: BTreeSet<AclKey> = of_network.into_iter().chain(of_port).collect();
     let action = |own: Option<Action>, inherited: Option<Action>| own.or(inherited).unwrap_or(Action::Reject);
     let logged = |own: Option<bool>, inherited: Option<bool>| own.or(inherited).unwrap_or(false);
@@ -51,7 +51,7 @@ pub(super) fn acls(port: &port::Port<'_>) -> Option<PortAcls> {
 
 /// The forwards and load balancers of a network.
 pub(super) fn listeners(network: &model::Network, uplink: &model::Network) -> Vec<Listener> {
-    let answered = listen::answered(uplink);
+    let answered = listen::uses_l2_proxy(uplink);
     let one = |(protocol, port, ip, to)| (protocol, port, vec![(ip, to)]);
     let forwards = network.forwards.values().map(|forward| Listener {
         address: forward.listen,

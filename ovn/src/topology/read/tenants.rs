@@ -87,7 +87,8 @@ fn of_tenants(
             reachable: IpNet::aggregate(&reachable),
         });
     }
-    // OVN gives all interfaces of a switch the same answers.
+    // OVN gives all interfaces of a switch the same DNS answers, so it may only have the names that every tenant may
+    // resolve.
     let hidden = own.iter().filter(|(project, _)| !known_to_all.contains(**project));
     confinement.unnamed = hidden.flat_map(|(_, ports)| ports).map(|port| port.key.clone()).collect();
     confinement

@@ -48,12 +48,12 @@ fn state(uplink: &[(&str, &str)], logical: &[(&str, &str)]) -> ClusterState {
     instance.spec.devices.insert("eth0".into(), map(&nic));
     instance.placement = Placement::On { node: NodeId(1), epoch: basalt_model::Epoch(1) };
     state.instances.insert(id, instance);
-    let held = NicAddress {
+    let assigned = NicAddress {
         network: NetworkKey::in_default(NetworkName::new("net0").unwrap()),
         ipv4: Some([10, 3, 0, 2].into()),
         ipv6: Some("fd42:3::2".parse().unwrap()),
     };
-    state.addresses.insert((id, "eth0".to_owned()), held);
+    state.addresses.insert((id, "eth0".to_owned()), assigned);
     state
 }
 
@@ -113,8 +113,8 @@ fn two_projects() -> ClusterState {
     (instance.id, instance.project) = (id, own.clone());
     instance.spec.devices.insert("eth0".into(), map(&nic));
     state.instances.insert(id, instance);
-    let held = NicAddress { network: second.id(), ipv4: Some([10, 4, 0, 2].into()), ipv6: None };
-    state.addresses.insert((id, "eth0".to_owned()), held);
+    let assigned = NicAddress { network: second.id(), ipv4: Some([10, 4, 0, 2].into()), ipv6: None };
+    state.addresses.insert((id, "eth0".to_owned()), assigned);
     for (project, number) in [(ProjectName::default_project(), 1), (own, 2)] {
         let none = String::new();
         let rule = Rule {

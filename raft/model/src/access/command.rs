@@ -54,10 +54,7 @@ pub enum AccessCommand {
 }
 
 impl AccessCommand {
-    /// Applies the command.
-    ///
-    /// # Errors
-    /// Returns the refusal; nothing has changed.
+    /// Applies the command. A refused command changes nothing.
     pub fn apply(&self, access: &mut Access, facts: &dyn Facts) -> Outcome {
         match self {
             AccessCommand::PutGroup { name, expect, description, permissions } => {

@@ -8,7 +8,7 @@ use basalt_schema::generation::{Expect, Generation};
 use basalt_schema::id::ProjectName;
 use serde::{Deserialize, Serialize};
 
-use crate::access::identity::{change, check_text};
+use crate::access::identity::{check_text, update_matching};
 use crate::access::{Access, AuthGroupName, Facts, Permission};
 
 const PROVIDER_GROUP: &str = "identity provider group";
@@ -87,8 +87,16 @@ impl Access {
             groups.extend(to.cloned());
             *generation = generation.next();
         };
-        change(&mut self.identities, |i| i.groups.contains(name), |i| replace(&mut i.groups, &mut i.generation));
-        change(&mut self.provider_groups, |m| m.groups.contains(name), |m| replace(&mut m.groups, &mut m.generation));
+        update_matching(
+            &mut self.identities,
+            |i| i.groups.contains(name),
+            |i| replace(&mut i.groups, &mut i.generation),
+        );
+        update_matching(
+            &mut self.provider_groups,
+            |m| m.groups.contains(name),
+            |m| replace(&mut m.groups, &mut m.generation),
+        );
         Ok(())
     }
 
@@ -103,7 +111,7 @@ impl Access {
             group.permissions = group.permissions.iter().filter_map(moved).collect();
             group.generation = group.generation.next();
         };
-        change(&mut self.groups, |group| group.permissions.iter().any(on_it), replace);
+        update_matching(&mut self.groups, |group| group.permissions.iter().any(on_it), replace);
     }
 
     pub(crate) fn put_provider_group(

@@ -12,10 +12,10 @@ use serde::{Deserialize, Serialize};
 
 use crate::access::{Access, AuthGroupName, Facts};
 
-/// Number of a provider's users without any group that are kept. Anybody with an account there can become one.
+/// Maximum number of stored OIDC users that are in no group. Anybody with an account at the provider can add one.
 pub const MAX_WITHOUT_GROUPS: usize = 1000;
-/// Maximum length of a chain of tokens that made each other.
-const MAX_MAKERS: usize = 4;
+/// Maximum length of a chain of tokens in which each was created by the previous one.
+const MAX_TOKEN_CHAIN: usize = 4;
 /// Maximum length of a name or an id, in bytes.
 const MAX_TEXT: usize = 255;
 
@@ -77,7 +77,7 @@ pub struct Identity {
 }
 
 impl Identity {
-    /// Returns the identity that made this one, if this is a token.
+    /// Returns the identity that created this one, if this is a token.
     pub fn maker(&self) -> Option<&IdentityId> {
         match &self.credential {
             Credential::Bearer(token) => token.maker.as_ref(),
@@ -133,7 +133,7 @@ pub struct Bearer {
     pub expires_at: Timestamp,
     /// Source addresses that may use the token; empty for all.
     pub subnets: Vec<IpNet>,
-    /// Identity whose present rights limit the token; `None` for the unix socket.
+    /// Identity that created the token, and whose current rights limit it; `None` for the unix socket.
     pub maker: Option<IdentityId>,
 }
 
@@ -156,13 +156,13 @@ pub(crate) fn check_text(field: &str, text: &str) -> Outcome {
     Ok(())
 }
 
-/// Changes the records for which `concerned` is true.
-pub(crate) fn change<K: Ord + Clone, V: Clone>(
+/// Applies `change` to each record that `matches`.
+pub(crate) fn update_matching<K: Ord + Clone, V: Clone>(
     table: &mut Table<K, V>,
-    concerned: impl Fn(&V) -> bool,
+    matches: impl Fn(&V) -> bool,
     change: impl Fn(&mut V),
 ) {
-    let keys: Vec<K> = table.iter().filter(|(_, record)| concerned(record)).map(|(key, _)| key.clone()).collect();
+    let keys: Vec<K> = table.iter().filter(|(_, record)| matches(record)).map(|(key, _)| key.clone()).collect();
     for key in keys {
         table.get_mut(&key).into_iter().for_each(&change);
     }
@@ -199,8 +199,8 @@ impl Access {
             return Err(not_found("identity", maker));
         }
         let makers = std::iter::successors(identity.maker(), |maker| self.identities.get(*maker)?.maker());
-        if makers.count() > MAX_MAKERS {
-            return Err(invalid("token", format!("at most {MAX_MAKERS} tokens can descend from each other")));
+        if makers.count() > MAX_TOKEN_CHAIN {
+            return Err(invalid("token", format!("at most {MAX_TOKEN_CHAIN} tokens can descend from each other")));
         }
         self.identities.insert(id.clone(), Identity { generation: Generation(1), ..identity.clone() });
         if identity.disabled {
@@ -228,7 +228,7 @@ impl Access {
         Ok(())
     }
 
-    /// Removes the record of an identity, its logins, and the tokens that it made.
+    /// Removes the record of an identity, its logins, and the tokens that it created.
     pub fn forget(&mut self, id: &IdentityId) {
         self.identities.remove(id);
         self.logins.forget(id);
@@ -250,7 +250,7 @@ impl Access {
                 token.maker = Some(new.clone());
             }
         };
-        change(&mut self.identities, |token| token.maker() == Some(&old), adopt);
+        update_matching(&mut self.identities, |token| token.maker() == Some(&old), adopt);
         self.forget(&old);
     }
 
@@ -260,10 +260,11 @@ impl Access {
         let id = IdentityId::new(Method::Oidc, id);
         let credential = Credential::Oidc(oidc.clone());
         if let Some(known) = self.identities.get_mut(&id) {
-            (known.name, known.credential) = (name.into(), credential);
+            known.name = name.into();
+            known.credential = credential;
             return Ok(());
         }
-        // A disabled identity is kept: it would come back enabled.
+        // A disabled identity is never evicted, because its next login would create it again as enabled.
         let unused = |i: &&Identity| i.id.method == Method::Oidc && !i.disabled && self.groups_of(&i.id).is_empty();
         let mut unused: Vec<_> =
             self.identities.values().filter(unused).map(|i| (i.created_at, i.id.clone())).collect();

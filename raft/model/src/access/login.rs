@@ -65,7 +65,7 @@ pub struct Link {
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize)]
 pub struct Logins {
     pub open: Table<LoginId, Login>,
-    /// By the hash of their secret.
+    /// Indexed by the hash of the link's secret.
     pub links: Table<Fingerprint, Link>,
 }
 
@@ -100,8 +100,8 @@ impl Logins {
     }
 }
 
-/// Replaces the credentials of a local user if they are still those that were checked. So a TOTP step or a recovery code
-/// is accepted once in the whole cluster, and a password not after it was changed.
+/// Compare-and-swap of the credentials of a local user. It ensures that a TOTP step or a recovery code is accepted only
+/// once in the whole cluster, and that a password is not accepted after it was changed.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Exchange {
     pub before: Local,
@@ -173,8 +173,8 @@ impl LoginCommand {
         Ok(())
     }
 
-    /// All of them are accepted on a full disk: an administrator must be able to log in and delete something, and their
-    /// records are bounded.
+    /// All login commands are accepted on a full disk: an administrator must be able to log in and delete something,
+    /// and the number of their records is bounded.
     pub(crate) fn frees_space(&self) -> bool {
         true
     }
@@ -230,7 +230,8 @@ impl Access {
     }
 }
 
-/// Removes the oldest records of an identity until one more fits. `time` is `None` for those of other identities.
+/// Removes the oldest records of an identity until one more fits. `time` returns `None` for records of other
+/// identities.
 fn make_room<K: Ord + Clone, V: Clone>(table: &mut Table<K, V>, time: impl Fn(&V) -> Option<Timestamp>) {
     let mut own: Vec<_> = table.iter().filter_map(|(key, value)| Some((time(value)?, key.clone()))).collect();
     own.sort();

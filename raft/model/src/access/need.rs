@@ -1,6 +1,6 @@
-//! What a request needs. Each route declares one need, and each role grants a set of them.
+//! The rights that requests require. Each route declares one [`Need`], and each role grants a set of them.
 
-/// Kind of right.
+/// A right that a route requires.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Need {
     /// Public routes, and those that any authenticated identity may use.
@@ -18,11 +18,11 @@ pub enum Need {
     Recover,
     /// All other changes in a project.
     Edit,
-    /// Restricted projects, and the groups and identities within them.
+    /// Managing restricted projects, and the groups and identities within them.
     Tenancy,
-    /// Reading what belongs to no project.
+    /// Reading objects that belong to no project.
     Inspect,
-    /// Changing what belongs to no project.
+    /// Changing objects that belong to no project.
     Cluster,
 }
 

@@ -7,15 +7,15 @@ use basalt_schema::id::ProjectName;
 
 use crate::access::{Access, AuthGroupName, Credential, Facts, IdentityId, Method, Need, Needs, Permission, Role};
 
-/// Needs that an identity has, and where.
+/// The needs that are granted to an identity, on the server and per project.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Rights {
     /// Needs on the server, which includes all projects.
     pub server: Needs,
     /// Further needs in single projects.
     pub projects: BTreeMap<ProjectName, Needs>,
-    /// Needs of all roles, also of those that reach no project yet.
-    some: Needs,
+    /// Union of the needs of all roles, including roles that do not apply to any project yet.
+    of_any_role: Needs,
     /// Whether the metrics of all projects may be read.
     pub metrics: bool,
     /// Time at which a token or a login expires.
@@ -25,17 +25,17 @@ pub struct Rights {
 impl Rights {
     pub fn admin() -> Self {
         let all = Role::Admin.needs();
-        Rights { server: all, some: all, metrics: true, ..Rights::default() }
+        Rights { server: all, of_any_role: all, metrics: true, ..Rights::default() }
     }
 
     /// Returns the rights of a restricted certificate.
     pub fn operator(projects: &BTreeSet<ProjectName>) -> Self {
         let needs = Role::Operator.needs();
         let projects = projects.iter().map(|project| (project.clone(), needs)).collect();
-        Rights { projects, some: needs, ..Rights::default() }
+        Rights { projects, of_any_role: needs, ..Rights::default() }
     }
 
-    /// Returns the union of what the permissions grant.
+    /// Returns the union of the rights that the permissions grant.
     pub fn of(permissions: &BTreeSet<Permission>, facts: &dyn Facts) -> Self {
         let mut rights = Rights::default();
         for Permission { project, role } in permissions {
@@ -49,7 +49,7 @@ impl Rights {
                     rights.metrics = true;
                 }
             }
-            rights.some = rights.some | needs;
+            rights.of_any_role = rights.of_any_role | needs;
         }
         rights
     }
@@ -73,7 +73,7 @@ impl Rights {
 
     /// Whether one of the identity's roles grants the need.
     pub fn anywhere(&self, need: Need) -> bool {
-        self.some.has(need)
+        self.of_any_role.has(need)
     }
 
     /// Returns these rights, ending at `expiry` at the latest; `None` if that has passed.
@@ -84,15 +84,15 @@ impl Rights {
         self.until.is_none_or(|until| now < until).then_some(self)
     }
 
-    /// Returns those of these rights that `limit` has too.
+    /// Returns the intersection of these rights with `limit`.
     fn within(&self, limit: &Rights) -> Self {
         let common = |name: &ProjectName| (name.clone(), self.in_project(name) & limit.in_project(name));
         let projects: BTreeMap<_, _> = self.projects.keys().chain(limit.projects.keys()).map(common).collect();
         let server = self.server & limit.server;
         let manages = self.anywhere(Need::Tenancy) && limit.anywhere(Need::Tenancy);
-        let some = if manages { server | Role::ProjectManager.needs() } else { server };
-        let some = projects.values().fold(some, |some, needs| some | *needs);
-        Rights { server, projects, some, metrics: self.metrics && limit.metrics, until: limit.until }
+        let of_any_role = if manages { server | Role::ProjectManager.needs() } else { server };
+        let of_any_role = projects.values().fold(of_any_role, |of_any_role, needs| of_any_role | *needs);
+        Rights { server, projects, of_any_role, metrics: self.metrics && limit.metrics, until: limit.until }
     }
 }
 
@@ -108,7 +108,7 @@ impl Access {
         groups
     }
 
-    /// Returns what is granted to an identity, even if it is disabled or has expired.
+    /// Returns the permissions of an identity, even if it is disabled or has expired.
     pub fn permissions(&self, id: &IdentityId, facts: &dyn Facts) -> BTreeSet<Permission> {
         let own = match id.method {
             Method::Unix => vec![Permission::ADMIN],
@@ -120,8 +120,9 @@ impl Access {
         granted.cloned().chain(own).collect()
     }
 
-    /// Returns the rights of an identity; `None` if it is unknown, is disabled, has expired or belongs to a former
-    /// provider, or if it is a token whose maker has none, or that [awaits a login](Access::awaits_login).
+    /// Returns the rights of an identity. Returns `None` if the identity is unknown, is disabled, has expired or
+    /// belongs to a former provider, and for a token whose creator has no rights or that [awaits a
+    /// login](Access::awaits_login).
     pub fn rights(&self, id: &IdentityId, facts: &dyn Facts, now: Timestamp) -> Option<Rights> {
         let record = self.identities.get(id);
         if !self.knows(id, facts) || record.is_some_and(|identity| identity.disabled) {

@@ -34,7 +34,7 @@ impl Role {
         }
     }
 
-    /// Returns the needs that the role grants in each project that it reaches.
+    /// Returns the needs that the role grants in each project to which it applies.
     pub fn needs(self) -> Needs {
         Needs::up_to(match self {
             Role::Admin => Need::Cluster,

@@ -41,7 +41,7 @@ fn groups(name: &str) -> BTreeSet<AuthGroupName> {
 
 fn apply(access: &mut Access, command: &AccessCommand) {
     command.apply(access, &Tenants).unwrap();
-    assert_eq!(access.broken(&Tenants), Vec::<String>::new());
+    assert_eq!(access.violations(&Tenants), Vec::<String>::new());
 }
 
 fn with_groups() -> Access {

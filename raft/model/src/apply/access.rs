@@ -3,7 +3,7 @@
 use crate::access::{AccessCommand, Facts, Permission, Role};
 
 use super::Outcome;
-use crate::change::{Change, Held};
+use crate::change::{Change, ProjectObject};
 use crate::identity::{CertificateKind, Grant};
 use crate::keys::cluster::OIDC_ISSUER;
 use crate::level::LEVEL_10;
@@ -21,12 +21,12 @@ impl Change for AccessCommand {
         LEVEL_10
     }
 
-    fn held(_: &ClusterState, _: &ProjectName) -> Vec<Held<Self>> {
+    fn project_objects(_: &ClusterState, _: &ProjectName) -> Vec<ProjectObject<Self>> {
         Vec::new()
     }
 
-    fn broken(state: &ClusterState, broken: &mut Vec<String>) {
-        broken.extend(state.access.broken(state));
+    fn check_invariants(state: &ClusterState, violations: &mut Vec<String>) {
+        violations.extend(state.access.violations(state));
     }
 }
 

@@ -4,10 +4,10 @@ use std::collections::BTreeMap;
 
 use super::{Outcome, exists, expect_generation, invalid, not_found};
 use crate::acl::{Acl, Direction, Rule, Subject, terms};
-use crate::change::{Change, Held, Section};
+use crate::change::{Change, ProjectObject, Section};
 use crate::command::{AclCommand, Expect};
 use crate::level::LEVEL_9;
-use crate::network::check::BEYOND;
+use crate::network::check::OVN_ONLY_REASON;
 use crate::{AclKey, ClusterState, Generation, ProjectName, Rejected, keys};
 
 impl Change for AclCommand {
@@ -16,16 +16,16 @@ impl Change for AclCommand {
             AclCommand::Put { acl, expect } => put(state, acl, *expect),
             AclCommand::Rename { name, to } => {
                 let Some(acl) = state.acls.get(name).cloned() else { return Err(not_found("network ACL", &name.name)) };
-                let fresh = name.beside(to.clone());
-                if state.acls.contains_key(&fresh) {
+                let new_key = name.in_same_project(to.clone());
+                if state.acls.contains_key(&new_key) {
                     return Err(exists("network ACL", to));
                 }
-                unused(state, name)?;
+                check_unused(state, name)?;
                 if acl.subjects().contains(&Subject::Acl(acl.name.clone())) {
                     return Err(Rejected::Busy(format!("network ACL {} names itself in its rules", acl.name)));
                 }
                 state.acls.remove(name);
-                state.acls.insert(fresh, Acl { name: to.clone(), generation: acl.generation.next(), ..acl });
+                state.acls.insert(new_key, Acl { name: to.clone(), generation: acl.generation.next(), ..acl });
                 super::renamed::acl(state, name, to);
                 Ok(())
             }
@@ -33,7 +33,7 @@ impl Change for AclCommand {
                 if !state.acls.contains_key(name) {
                     return Err(not_found("network ACL", &name.name));
                 }
-                unused(state, name)?;
+                check_unused(state, name)?;
                 state.acls.remove(name);
                 Ok(())
             }
@@ -44,27 +44,27 @@ impl Change for AclCommand {
         2
     }
 
-    fn held(state: &ClusterState, project: &ProjectName) -> Vec<Held<Self>> {
-        let held = |id: &AclKey| Held {
+    fn project_objects(state: &ClusterState, project: &ProjectName) -> Vec<ProjectObject<Self>> {
+        let to_object = |id: &AclKey| ProjectObject {
             section: Section::Networks,
             what: "network ACL",
             collection: "network-acls",
             name: id.name.to_string(),
             removal: Some(AclCommand::Remove(id.clone())),
         };
-        state.acls.keys().filter(|id| id.project == *project).map(held).collect()
+        state.acls.keys().filter(|id| id.project == *project).map(to_object).collect()
     }
 
-    fn broken(state: &ClusterState, broken: &mut Vec<String>) {
+    fn check_invariants(state: &ClusterState, violations: &mut Vec<String>) {
         for (id, acl) in state.acls.iter() {
             if *id != acl.id() {
-                broken.push(format!("network ACL {} is kept under another name", acl.name));
+                violations.push(format!("network ACL {} is kept under another name", acl.name));
             }
             if acl.number == 0 || acl.number > state.acls_numbered {
-                broken.push(format!("network ACL {} has a number that was not given out", acl.name));
+                violations.push(format!("network ACL {} has a number that was not given out", acl.name));
             }
             if let Err(why) = check(state, acl) {
-                broken.push(format!("network ACL {} may not be as it is: {why}", acl.name));
+                violations.push(format!("network ACL {} may not be as it is: {why}", acl.name));
             }
         }
     }
@@ -83,17 +83,17 @@ fn put(state: &mut ClusterState, acl: &Acl, expect: Expect) -> Outcome {
         }
     };
     check(state, acl)?;
-    // A list that an earlier release has stored may keep its repetition.
+    // An ACL that an earlier release stored with a duplicate rule may keep it.
     if state.feature_level >= LEVEL_9
-        && let Some((rule, first)) = repetition(acl)
-        && found.is_none_or(|found| repetition(found).is_none())
+        && let Some((rule, first)) = find_duplicate_rule(acl)
+        && found.is_none_or(|found| find_duplicate_rule(found).is_none())
     {
         return Err(invalid(&rule, format!("is the same rule as {first}")));
     }
-    if let Some(field) = acl.beyond_bridges()
+    if let Some(field) = acl.ovn_only_field()
         && let Some(bridge) = state.bridge_with(&id)
     {
-        let why = format!("the list is in use on network {bridge}, a bridge: {BEYOND}");
+        let why = format!("the list is in use on network {bridge}, a bridge: {OVN_ONLY_REASON}");
         return Err(invalid(&field, why));
     }
     state.acls_numbered = state.acls_numbered.max(number);
@@ -101,8 +101,8 @@ fn put(state: &mut ClusterState, acl: &Acl, expect: Expect) -> Outcome {
     Ok(())
 }
 
-/// Returns the first rule that its list already holds, such as `ingress[2]`, and that earlier one.
-fn repetition(acl: &Acl) -> Option<(String, String)> {
+/// Returns the positions, such as `ingress[2]`, of the first duplicate rule and of the rule that it repeats.
+fn find_duplicate_rule(acl: &Acl) -> Option<(String, String)> {
     let in_list = |list: &str, rules: &[Rule]| {
         let mut seen = BTreeMap::new();
         let (at, first) = rules.iter().enumerate().find_map(|(at, rule)| Some((at, seen.insert(rule, at)?)))?;
@@ -129,24 +129,27 @@ fn check(state: &ClusterState, acl: &Acl) -> Outcome {
         let terms = terms(rule, direction).map_err(|e| invalid(&format!("{list}[{at}].{}", e.key), e.why))?;
         let sides = [("source", terms.sources), ("destination", terms.destinations)];
         for (side, subject) in sides.into_iter().flat_map(|(side, all)| all.into_iter().map(move |s| (side, s))) {
-            known(state, acl, &subject).map_err(|why| invalid(&format!("{list}[{at}].{side}"), why))?;
+            check_subject_exists(state, acl, &subject).map_err(|why| invalid(&format!("{list}[{at}].{side}"), why))?;
         }
     }
     Ok(())
 }
 
-fn known(state: &ClusterState, acl: &Acl, subject: &Subject) -> Result<(), String> {
+fn check_subject_exists(state: &ClusterState, acl: &Acl, subject: &Subject) -> Result<(), String> {
     let id = acl.id();
     match subject {
-        Subject::Acl(name) if *name != acl.name && !state.acls.contains_key(&id.beside(name.clone())) => {
+        Subject::Acl(name) if *name != acl.name && !state.acls.contains_key(&id.in_same_project(name.clone())) => {
             Err(format!("there is no network ACL {name}"))
         }
         Subject::Peer(network, peer)
-            if !state.networks.get(&id.beside(network.clone())).is_some_and(|n| n.peers.contains_key(peer)) =>
+            if !state
+                .networks
+                .get(&id.in_same_project(network.clone()))
+                .is_some_and(|n| n.peers.contains_key(peer)) =>
         {
             Err(format!("network {network} has no peer {peer}"))
         }
-        Subject::Set(name) if !state.address_sets.contains_key(&id.beside(name.clone())) => {
+        Subject::Set(name) if !state.address_sets.contains_key(&id.in_same_project(name.clone())) => {
             Err(format!("there is no network address set {name}"))
         }
         Subject::Set(_)
@@ -159,7 +162,7 @@ fn known(state: &ClusterState, acl: &Acl, subject: &Subject) -> Result<(), Strin
     }
 }
 
-fn unused(state: &ClusterState, id: &AclKey) -> Outcome {
+fn check_unused(state: &ClusterState, id: &AclKey) -> Outcome {
     match state.acl_users(id).into_iter().next() {
         Some(user) => Err(Rejected::Busy(format!("network ACL {} is used by {user}", id.name))),
         None => Ok(()),

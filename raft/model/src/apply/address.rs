@@ -21,11 +21,11 @@ use crate::{ClusterState, InstanceId, InstanceName, NetworkKey, ProjectName, Rej
 type Holder = (InstanceId, String);
 
 /// Updates the addresses of an instance to match its new interfaces: reserves addresses that users fixed, releases
-/// those that no longer fit, and keeps the rest. The state still has the instance as it was.
+/// those that no longer fit, and keeps the rest. `state` must still contain the old version of the instance.
 ///
 /// # Errors
 /// Refuses a fixed address that another interface has, and an interface for which a bridge has no address left.
-pub(super) fn settle(state: &mut ClusterState, instance: &Instance) -> Outcome {
+pub(super) fn update_for_instance(state: &mut ClusterState, instance: &Instance) -> Outcome {
     fixed::check(state, state, instance)?;
     if state.addresses.is_empty() && !state.networks.values().any(port::has_ports) {
         return Ok(());
@@ -34,13 +34,13 @@ pub(super) fn settle(state: &mut ClusterState, instance: &Instance) -> Outcome {
     let mut kept: Vec<(Holder, NicAddress)> = Vec::new();
     for port in &ports {
         let own = (instance.id, port.device.clone());
-        let address = settled(port);
+        let address = addresses_to_keep(port);
         for ip in address.addresses() {
             let field = field(port, ip);
             // An address may pass from one device of the instance to another, as when a device is renamed.
             let holder = state.address_holders.get(&(address.network.clone(), ip));
             if state.feature_level < LEVEL_10 || holder.is_none_or(|(id, _)| *id != instance.id) {
-                free(state, &address.network, ip, &own).map_err(|taken| taken.shown_to(instance, &field))?;
+                check_free(state, &address.network, ip, &own).map_err(|taken| taken.shown_to(instance, &field))?;
             }
             let twice =
                 kept.iter().find(|(_, other)| other.network == address.network && other.addresses().any(|o| o == ip));
@@ -51,7 +51,7 @@ pub(super) fn settle(state: &mut ClusterState, instance: &Instance) -> Outcome {
         kept.push((own, address));
     }
     span::check_count(&ports)?;
-    let given = span::complete(state, &ports, &mut kept)?;
+    let given = span::assign_missing(state, &ports, &mut kept)?;
     release(state, instance.id);
     store(state, kept, given);
     Ok(())
@@ -60,7 +60,7 @@ pub(super) fn settle(state: &mut ClusterState, instance: &Instance) -> Outcome {
 /// Stores addresses of interfaces, and the last address that was chosen on each network.
 fn store(state: &mut ClusterState, addresses: Vec<(Holder, NicAddress)>, given: BTreeMap<NetworkKey, Ipv4Addr>) {
     for (holder, address) in addresses.into_iter().filter(|(_, address)| address.addresses().next().is_some()) {
-        hold(state, holder, address);
+        assign_address(state, holder, address);
     }
     for (id, ip) in given {
         if let Some(network) = state.networks.get_mut(&id) {
@@ -78,12 +78,11 @@ fn field(port: &Port<'_>, ip: IpAddr) -> String {
 }
 
 /// Returns the addresses of the interface after a change: the fixed ones, or else its current ones if they still fit.
-fn settled(port: &Port<'_>) -> NicAddress {
+fn addresses_to_keep(port: &Port<'_>) -> NicAddress {
     let network = port.network;
-    let held = port.address.filter(|a| network.goes_by(&a.network));
-    let ipv4 = network
-        .subnet4()
-        .filter(|_| !port.filter.no_ipv4)
+    let held = port.address.filter(|a| network.has_id(&a.network));
+    let subnet4 = if port.filter.no_ipv4 { None } else { network.subnet4() };
+    let ipv4 = subnet4
         .and_then(|subnet| port.fixed.0.or_else(|| held?.ipv4.filter(|ip| subnet::usable4(network, subnet, *ip))));
     let ipv6 = network.subnet6().and_then(|subnet| {
         port.fixed.1.or_else(|| held?.ipv6.filter(|ip| !network.spans() && subnet::usable6(subnet, *ip)))
@@ -92,18 +91,18 @@ fn settled(port: &Port<'_>) -> NicAddress {
 }
 
 /// An address that another interface has.
-struct Held {
+struct AddressConflict {
     ip: IpAddr,
     device: String,
     /// `None` if the instance is gone, which the invariants exclude.
     instance: Option<(ProjectName, InstanceName)>,
 }
 
-impl Held {
+impl AddressConflict {
     /// Returns the refusal for `other`, which wanted the address. Users of one project must not learn the names of
     /// instances in another.
     fn shown_to(self, other: &Instance, field: &str) -> Rejected {
-        let Held { ip, device, instance } = self;
+        let AddressConflict { ip, device, instance } = self;
         match instance {
             Some((project, name)) if project == other.project => {
                 invalid(field, format!("{ip} is taken by device {device} of instance {name}"))
@@ -114,25 +113,25 @@ impl Held {
 }
 
 /// Checks that no interface other than `own` has the address.
-fn free(state: &ClusterState, network: &NetworkKey, ip: IpAddr, own: &Holder) -> Result<(), Held> {
+fn check_free(state: &ClusterState, network: &NetworkKey, ip: IpAddr, own: &Holder) -> Result<(), AddressConflict> {
     match state.address_holders.get(&(network.clone(), ip)) {
         Some(holder) if holder != own => {
             let (id, device) = holder.clone();
             let instance = state.instances.get(&id).map(|i| (i.project.clone(), i.name.clone()));
-            Err(Held { ip, device, instance })
+            Err(AddressConflict { ip, device, instance })
         }
         Some(_) | None => Ok(()),
     }
 }
 
-fn hold(state: &mut ClusterState, holder: Holder, address: NicAddress) {
+fn assign_address(state: &mut ClusterState, holder: Holder, address: NicAddress) {
     for ip in address.addresses() {
         state.address_holders.insert((address.network.clone(), ip), holder.clone());
     }
     state.addresses.insert(holder, address);
 }
 
-fn drop_one(state: &mut ClusterState, holder: &Holder) {
+fn release_address(state: &mut ClusterState, holder: &Holder) {
     let Some(address) = state.addresses.get(holder).cloned() else { return };
     for ip in address.addresses() {
         state.address_holders.remove(&(address.network.clone(), ip));
@@ -146,58 +145,62 @@ pub(super) fn release(state: &mut ClusterState, id: InstanceId) {
     let rows = state.addresses.range((id, String::new())..=(next, String::new()));
     let held: Vec<Holder> = rows.map(|(holder, _)| holder.clone()).filter(|(of, _)| *of == id).collect();
     for holder in held {
-        drop_one(state, &holder);
+        release_address(state, &holder);
     }
 }
 
 /// Assigns the addresses that the network controller chose for interfaces.
 pub(super) fn allocate(state: &mut ClusterState, chosen: &[Allocation]) -> Outcome {
-    let mut first = None;
-    let mut any = false;
+    let mut first_error = None;
+    let mut any_assigned = false;
     let mut last: BTreeMap<NetworkKey, Ipv4Addr> = BTreeMap::new();
-    for one in chosen {
-        match allowed(state, one) {
-            Err(why) => first = first.or(Some(why)),
+    for allocation in chosen {
+        match validate_allocation(state, allocation) {
+            Err(why) => first_error = first_error.or(Some(why)),
             Ok((address, fixed)) => {
-                any = true;
-                let holder = (one.instance, one.device.clone());
-                drop_one(state, &holder);
+                any_assigned = true;
+                let holder = (allocation.instance, allocation.device.clone());
+                release_address(state, &holder);
                 if let (Some(ip), false) = (address.ipv4, fixed) {
-                    last.insert(one.network.clone(), ip);
+                    last.insert(allocation.network.clone(), ip);
                 }
                 if address.ipv4.is_some() || address.ipv6.is_some() {
-                    hold(state, holder, address);
+                    assign_address(state, holder, address);
                 }
             }
         }
     }
     store(state, Vec::new(), last);
-    match first {
-        Some(why) if !any => Err(why),
+    match first_error {
+        Some(why) if !any_assigned => Err(why),
         Some(_) | None => Ok(()),
     }
 }
 
 /// Returns the addresses to assign, and whether the user fixed the IPv4 address.
-fn allowed(state: &ClusterState, one: &Allocation) -> Result<(NicAddress, bool), Rejected> {
-    let instance = state.instances.get(&one.instance).ok_or_else(|| not_found("instance", one.instance))?;
+fn validate_allocation(state: &ClusterState, allocation: &Allocation) -> Result<(NicAddress, bool), Rejected> {
+    let instance =
+        state.instances.get(&allocation.instance).ok_or_else(|| not_found("instance", allocation.instance))?;
     let ports = port::addressed(state, instance);
-    let port = ports.iter().find(|p| p.device == one.device && p.network.goes_by(&one.network));
+    let port = ports.iter().find(|p| p.device == allocation.device && p.network.has_id(&allocation.network));
     let Some(port) = port else {
-        let why = format!("instance {} has no device {} on network {}", instance.name, one.device, one.network.name);
+        let why = format!(
+            "instance {} has no device {} on network {}",
+            instance.name, allocation.device, allocation.network.name
+        );
         return Err(Rejected::Stale(why));
     };
-    fits(port, one.ipv4, one.ipv6)?;
-    let address = NicAddress { network: one.network.clone(), ipv4: one.ipv4, ipv6: one.ipv6 };
-    let own = (one.instance, one.device.clone());
+    check_fits(port, allocation.ipv4, allocation.ipv6)?;
+    let address = NicAddress { network: allocation.network.clone(), ipv4: allocation.ipv4, ipv6: allocation.ipv6 };
+    let own = (allocation.instance, allocation.device.clone());
     for ip in address.addresses() {
-        free(state, &one.network, ip, &own).map_err(|_| Rejected::Stale(format!("{ip} is taken")))?;
+        check_free(state, &allocation.network, ip, &own).map_err(|_| Rejected::Stale(format!("{ip} is taken")))?;
     }
     Ok((address, port.fixed.0.is_some()))
 }
 
 /// Checks that the addresses are in the subnets of the network, and are the ones that the user fixed, if any.
-fn fits(port: &Port<'_>, ipv4: Option<Ipv4Addr>, ipv6: Option<Ipv6Addr>) -> Outcome {
+fn check_fits(port: &Port<'_>, ipv4: Option<Ipv4Addr>, ipv6: Option<Ipv6Addr>) -> Outcome {
     let stale = |ip: IpAddr| Rejected::Stale(format!("{ip} does not fit device {} any more", port.device));
     let network = port.network;
     if let Some(ip) = ipv4 {
@@ -242,8 +245,8 @@ pub(super) fn allocate_uplink(
     Ok(())
 }
 
-/// Describes every address that its holder has no use for, and every gap of the index.
-pub(super) fn broken(state: &ClusterState, broken: &mut Vec<String>) {
+/// Reports every address that does not fit its interface, and every inconsistency of the address index.
+pub(super) fn check_invariants(state: &ClusterState, violations: &mut Vec<String>) {
     let mut held = 0;
     for ((id, device), address) in state.addresses.iter() {
         let instance = state.instances.get(id);
@@ -252,23 +255,23 @@ pub(super) fn broken(state: &ClusterState, broken: &mut Vec<String>) {
             let v4 = p.network.subnet4();
             let v6 = p.network.subnet6();
             p.device == *device
-                && p.network.goes_by(&address.network)
+                && p.network.has_id(&address.network)
                 && address.ipv4.is_none_or(|ip| v4.is_some_and(|net| subnet::usable4(p.network, net, ip)))
                 && address.ipv6.is_none_or(|ip| v6.is_some_and(|net| subnet::usable6(net, ip)))
                 && p.fixed.0.is_none_or(|ip| address.ipv4 == Some(ip))
                 && p.fixed.1.is_none_or(|ip| address.ipv6 == Some(ip))
         });
         if !fits {
-            broken.push(format!("device {device} of {id} holds an address that it has no use for"));
+            violations.push(format!("device {device} of {id} holds an address that it has no use for"));
         }
         for ip in address.addresses() {
             held += 1;
             if state.address_holders.get(&(address.network.clone(), ip)) != Some(&(*id, device.clone())) {
-                broken.push(format!("{ip} of {} is not found by the address", address.network));
+                violations.push(format!("{ip} of {} is not found by the address", address.network));
             }
         }
     }
     if held != state.address_holders.len() {
-        broken.push("the index of addresses holds some that nobody has".into());
+        violations.push("the index of addresses holds some that nobody has".into());
     }
 }

@@ -2,16 +2,16 @@
 
 use std::collections::BTreeSet;
 
-use super::lookup::{add_tombstone, alive, available};
+use super::lookup::{add_tombstone, find_active, find_available_volume};
 use super::{Outcome, exists, invalid, not_found, snapshot_group};
 use crate::backup::{Backup, Options, Subject};
-use crate::change::{Change, Held, Scope};
+use crate::change::{Change, ProjectObject, Scope};
 use crate::command::BackupCommand;
 use crate::level::{LEVEL_9, LEVEL_10};
 use crate::snapshot::Stage;
 use crate::{BackupName, ClusterState, InstanceId, ProjectName, Rejected, SnapshotId, VolumeId};
 
-/// Volume, and the backup's id.
+/// Key of a backup or snapshot: the id of the volume, and its own id.
 pub(super) type Key = (VolumeId, SnapshotId);
 
 impl Change for BackupCommand {
@@ -33,29 +33,29 @@ impl Change for BackupCommand {
         Scope::stored(state, *volume)
     }
 
-    fn held(_: &ClusterState, _: &ProjectName) -> Vec<Held<Self>> {
+    fn project_objects(_: &ClusterState, _: &ProjectName) -> Vec<ProjectObject<Self>> {
         Vec::new()
     }
 
-    fn broken(state: &ClusterState, broken: &mut Vec<String>) {
+    fn check_invariants(state: &ClusterState, violations: &mut Vec<String>) {
         let mut names = BTreeSet::new();
         for (key, backup) in state.backups.iter() {
             let name = &backup.name;
             if *key != (backup.volume, backup.id) || state.snapshot_tombstones.contains_key(&backup.id) {
-                broken.push(format!("backup {name} is kept under another id, or said to be gone"));
+                violations.push(format!("backup {name} is kept under another id, or said to be gone"));
             }
             let has_volume = match &backup.subject {
                 Subject::Instance(_) => state.instances.contains_key(&InstanceId(backup.volume.0)),
                 Subject::Volume { .. } => state.volumes.contains_key(&backup.volume),
             };
             if !has_volume {
-                broken.push(format!("backup {name} is of a volume that does not exist"));
+                violations.push(format!("backup {name} is of a volume that does not exist"));
             }
             if holds_name(backup) && !names.insert((backup.volume, name)) {
-                broken.push(format!("two backups of one volume are called {name}"));
+                violations.push(format!("two backups of one volume are called {name}"));
             }
             if matches!(backup.stage, Stage::Receiving | Stage::Former) {
-                broken.push(format!("backup {name} comes or goes with a volume, and backups never do"));
+                violations.push(format!("backup {name} comes or goes with a volume, and backups never do"));
             }
         }
     }
@@ -65,7 +65,7 @@ fn holds_name(backup: &Backup) -> bool {
     backup.stage.holds_name()
 }
 
-fn free_name(state: &ClusterState, volume: VolumeId, name: &BackupName) -> Outcome {
+fn check_name_free(state: &ClusterState, volume: VolumeId, name: &BackupName) -> Outcome {
     if state.backups_of(volume).any(|backup| holds_name(backup) && backup.name == *name) {
         Err(exists("backup", name))
     } else {
@@ -85,9 +85,9 @@ fn create(state: &mut ClusterState, command: &BackupCommand) -> Outcome {
         return Err(Rejected::Stale(format!("backup {id} was created before, and is deleted")));
     }
     let subject = subject(state, volume)?;
-    free_name(state, volume, name)?;
+    check_name_free(state, volume, name)?;
     if options.with_volumes {
-        snapshot_group::begin(state, (InstanceId(volume.0), id), |state, part| {
+        snapshot_group::begin(state, InstanceId(volume.0), id, |state, part| {
             let (volume, id) = part.key();
             let name = BackupName::new(id.to_string()).map_err(|error| invalid("name", error.why))?;
             let options = Options { with_volumes: false, optimized: false, ..*options };
@@ -108,14 +108,14 @@ fn create(state: &mut ClusterState, command: &BackupCommand) -> Outcome {
     Ok(())
 }
 
-/// Returns the present configuration of what has the volume, if there is something to back up.
+/// Returns the current configuration of the instance or custom volume, or refuses if it cannot be backed up now.
 fn subject(state: &ClusterState, volume: VolumeId) -> Result<Subject, Rejected> {
     if !state.instances.contains_key(&InstanceId(volume.0)) {
-        let found = available(state, volume)?;
+        let found = find_available_volume(state, volume)?;
         return Ok(Subject::Volume { description: found.description, config: found.config });
     }
-    let found = alive(state, InstanceId(volume.0))?;
-    if !found.made() {
+    let found = find_active(state, InstanceId(volume.0))?;
+    if !found.has_root_volume() {
         return Err(Rejected::Busy(format!("instance {} has no root file system yet", found.name)));
     }
     match found.pending_restore() {
@@ -128,7 +128,7 @@ fn rename(state: &mut ClusterState, key: Key, name: &BackupName) -> Outcome {
     let found = state.backups.get(&key).filter(|backup| backup.is_ready());
     let found = found.ok_or_else(|| not_found("backup", key.1))?;
     if found.name != *name {
-        free_name(state, key.0, name)?;
+        check_name_free(state, key.0, name)?;
     }
     if let Some(backup) = state.backups.get_mut(&key) {
         backup.name = name.clone();
@@ -145,9 +145,9 @@ fn delete(state: &mut ClusterState, key: Key) -> Outcome {
     Ok(())
 }
 
-/// Ends all backups of a volume whose snapshots are not preserved: it has moved, or is about to be replaced. Its owner
-/// removes what remains of them.
-pub(super) fn end(state: &mut ClusterState, volume: VolumeId) {
+/// Marks all backups of a volume for deletion, because it has moved or is about to be replaced, which does not preserve
+/// their snapshots. The owner removes any remaining data.
+pub(super) fn delete_all(state: &mut ClusterState, volume: VolumeId) {
     for id in ids(state, volume) {
         if let Some(backup) = state.backups.get_mut(&(volume, id)) {
             backup.stage = Stage::Deleting;
@@ -155,7 +155,7 @@ pub(super) fn end(state: &mut ClusterState, volume: VolumeId) {
     }
 }
 
-/// Forgets all backups of a volume that is gone. Those in backup targets stay.
+/// Drops the backup records and series of a deleted volume. Backups that are stored in backup targets remain.
 pub(super) fn remove(state: &mut ClusterState, volume: VolumeId) {
     for id in ids(state, volume) {
         state.backups.remove(&(volume, id));
@@ -167,9 +167,9 @@ fn ids(state: &ClusterState, volume: VolumeId) -> Vec<SnapshotId> {
     state.backups_of(volume).map(|backup| backup.id).collect()
 }
 
-/// Records the owner's result for a requested snapshot, if it is a backup. One that was marked for deletion in the
-/// meantime stays marked. Returns whether it is a backup.
-pub(super) fn settle(state: &mut ClusterState, key: Key, stage: &Stage) -> bool {
+/// Records the owner's result for a requested snapshot, if the snapshot is a backup, and returns whether it is. A
+/// backup that was marked for deletion in the meantime stays marked.
+pub(super) fn record_result(state: &mut ClusterState, key: Key, stage: &Stage) -> bool {
     let Some(backup) = state.backups.get_mut(&key) else { return false };
     if backup.stage == Stage::Pending {
         backup.stage = stage.clone();

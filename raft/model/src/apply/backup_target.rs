@@ -3,7 +3,7 @@
 use super::{Outcome, invalid, next_generation, not_found};
 use crate::backup::Options;
 use crate::backup_target::{self, BackupTarget, Run, Series, WHAT};
-use crate::change::{Change, Held};
+use crate::change::{Change, ProjectObject};
 use crate::command::{BackupCommand, BackupTargetCommand};
 use crate::generation::Expect;
 use crate::level::{LEVEL_9, LEVEL_10, LEVEL_11};
@@ -12,7 +12,7 @@ use crate::{
     BackupName, BackupTargetName, ClusterState, InstanceId, ProjectName, Rejected, SnapshotId, Timestamp, VolumeId,
 };
 
-/// Volume, and the target.
+/// Key of a backup series: the volume and the backup target.
 type Key = (VolumeId, BackupTargetName);
 
 impl Change for BackupTargetCommand {
@@ -60,23 +60,23 @@ impl Change for BackupTargetCommand {
         if matches!(self, BackupTargetCommand::Verified { series: Some(_), .. }) { LEVEL_10 } else { LEVEL_9 }
     }
 
-    fn held(_: &ClusterState, _: &ProjectName) -> Vec<Held<Self>> {
+    fn project_objects(_: &ClusterState, _: &ProjectName) -> Vec<ProjectObject<Self>> {
         Vec::new()
     }
 
-    fn broken(state: &ClusterState, broken: &mut Vec<String>) {
+    fn check_invariants(state: &ClusterState, violations: &mut Vec<String>) {
         for backup_target in state.backup_targets.values() {
             if let Err(why) = backup_target::check(backup_target, state.feature_level) {
-                broken.push(format!("backup target {} may not be as it is: {why}", backup_target.name));
+                violations.push(format!("backup target {} may not be as it is: {why}", backup_target.name));
             }
         }
         for ((volume, backup_target), series) in state.series.iter() {
             let has_volume = state.volume(*volume).is_some();
             if !has_volume || !state.backup_targets.contains_key(backup_target) {
-                broken.push(format!("backups of {volume} go to {backup_target}, and one of both does not exist"));
+                violations.push(format!("backups of {volume} go to {backup_target}, and one of both does not exist"));
             }
             if series.current.is_some() && series.current == series.last.as_ref().map(|run| run.id) {
-                broken.push(format!("a backup of {volume} to {backup_target} is over, and is still being made"));
+                violations.push(format!("a backup of {volume} to {backup_target} is over, and is still being made"));
             }
         }
     }
@@ -138,7 +138,7 @@ fn begin(state: &mut ClusterState, key: Key, id: SnapshotId, at: Timestamp) -> O
             return Err(Rejected::Busy(format!("the last backup to {backup_target} is still being made")));
         }
     }
-    // Nobody else uses such a name.
+    // The id makes the name unique.
     let name = BackupName::new(format!("{backup_target}-{id}")).map_err(|error| invalid("vault", error.why))?;
     let options = Options { alone: true, with_volumes: state.feature_level >= LEVEL_10, ..Options::default() };
     let create = BackupCommand::Create { volume: *volume, id, name, options, at, expires_at: Timestamp::NEVER };
@@ -148,7 +148,7 @@ fn begin(state: &mut ClusterState, key: Key, id: SnapshotId, at: Timestamp) -> O
     Ok(())
 }
 
-/// Accepts the result of the backup that is being made. One that comes twice, or too late, changes nothing.
+/// Records the result of the backup in progress. A duplicate or late result changes nothing.
 fn end(state: &mut ClusterState, key: &Key, run: Run) {
     let Some(series) = state.series.get_mut(key).filter(|series| series.current == Some(run.id)) else { return };
     let id = run.id;
@@ -168,8 +168,8 @@ fn drop_snapshot(state: &mut ClusterState, key: (VolumeId, SnapshotId)) {
     }
 }
 
-/// Gives a volume the series of the one it replaces, so that its backups continue from there.
-pub(super) fn follow(state: &mut ClusterState, from: VolumeId, to: VolumeId) {
+/// Transfers the backup series of a volume to its replacement, so that later backups continue them.
+pub(super) fn transfer_series(state: &mut ClusterState, from: VolumeId, to: VolumeId) {
     let moved: Vec<(Key, Series)> = state
         .series
         .iter()

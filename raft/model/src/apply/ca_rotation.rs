@@ -45,10 +45,7 @@ fn finish(state: &mut ClusterState) {
 }
 
 impl ClusterState {
-    /// Refuses a new member during a rotation: its certificate would be from the old CA.
-    ///
-    /// # Errors
-    /// A rotation is in progress.
+    /// Refuses a new member during a CA rotation, because its certificate would be signed by the old CA.
     pub fn check_no_ca_rotation(&self) -> Outcome {
         match self.secrets.rotation {
             Some(_) => Err(Rejected::Busy(

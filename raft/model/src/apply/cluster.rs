@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use super::{Outcome, expect_generation, invalid, not_found};
-use crate::change::{Change, Held};
+use crate::change::{Change, ProjectObject};
 use crate::command::{ClusterCommand, Init};
 use crate::level::{LEVEL_10, LEVEL_11};
 use crate::network::NetworkKind;
@@ -15,10 +15,10 @@ use crate::{ClusterState, Generation, NodeId, ProfileName, ProjectName, Rejected
 impl Change for ClusterCommand {
     fn apply(&self, state: &mut ClusterState) -> Outcome {
         match self {
-            ClusterCommand::Init(init) => begin(state, init),
+            ClusterCommand::Init(init) => initialise(state, init),
             ClusterCommand::SetConfig { set, expect } => {
                 expect_generation("server configuration", *expect, state.config_generation)?;
-                northbound_stays(state, set)?;
+                check_northbound_kept(state, set)?;
                 for (key, value) in set {
                     match value {
                         Some(value) => state.config.insert(key.clone(), value.clone()),
@@ -75,15 +75,15 @@ impl Change for ClusterCommand {
         }
     }
 
-    fn held(_: &ClusterState, _: &ProjectName) -> Vec<Held<Self>> {
+    fn project_objects(_: &ClusterState, _: &ProjectName) -> Vec<ProjectObject<Self>> {
         Vec::new()
     }
 
-    fn broken(_: &ClusterState, _: &mut Vec<String>) {}
+    fn check_invariants(_: &ClusterState, _: &mut Vec<String>) {}
 }
 
 /// Refuses to unset the northbound database while there are logical networks, because they are stored in it.
-fn northbound_stays(state: &ClusterState, set: &BTreeMap<String, Option<String>>) -> Outcome {
+fn check_northbound_kept(state: &ClusterState, set: &BTreeMap<String, Option<String>>) -> Outcome {
     let gone = set.get(NORTHBOUND).is_some_and(|value| value.as_deref().unwrap_or_default().is_empty());
     match state.networks.values().find(|n| gone && n.kind == NetworkKind::Ovn) {
         Some(network) => Err(invalid(NORTHBOUND, format!("is needed by network {}", network.name))),
@@ -91,7 +91,7 @@ fn northbound_stays(state: &ClusterState, set: &BTreeMap<String, Option<String>>
     }
 }
 
-fn begin(state: &mut ClusterState, init: &Init) -> Outcome {
+fn initialise(state: &mut ClusterState, init: &Init) -> Outcome {
     if !state.cluster_id.is_nil() {
         return Err(Rejected::Busy("the cluster is already initialised".into()));
     }

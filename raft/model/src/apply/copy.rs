@@ -5,16 +5,16 @@ use crate::instance::{CopyOf, Instance, Origin};
 use crate::snapshot::{Snapshot, Stage};
 use crate::{ClusterState, InstanceId, Rejected, SnapshotId};
 
-/// Checks that `instance` can be created as a copy, and returns the snapshots to copy along.
+/// Checks that `instance` can be created as a copy, and returns the snapshots to copy with it.
 pub(super) fn check(state: &ClusterState, instance: &Instance, copy: &CopyOf) -> Result<Vec<Snapshot>, Rejected> {
-    let source = lookup::alive(state, copy.source)?;
+    let source = lookup::find_active(state, copy.source)?;
     if source.spec.kind != instance.spec.kind {
         return Err(invalid("type", format!("the source is a {}", source.spec.kind.as_str())));
     }
-    if !source.made() {
+    if !source.has_root_volume() {
         return Err(Rejected::Busy(format!("instance {} has no root file system yet", source.name)));
     }
-    if let Some(work) = source.content_work() {
+    if let Some(work) = source.content_job_description() {
         return Err(Rejected::Busy(format!("instance {} {work}", source.name)));
     }
     let ready = |id: &SnapshotId| {
@@ -36,16 +36,16 @@ pub(super) fn check(state: &ClusterState, instance: &Instance, copy: &CopyOf) ->
 }
 
 /// Registers a new instance. If it is a copy, its source is protected from now on.
-pub(super) fn begin(state: &mut ClusterState, fresh: &Instance, incoming: Vec<Snapshot>) {
-    if let Origin::Copy(copy) = &fresh.spec.origin {
-        state.copies.insert(fresh.id, copy.source);
+pub(super) fn begin(state: &mut ClusterState, new_instance: &Instance, incoming: Vec<Snapshot>) {
+    if let Origin::Copy(copy) = &new_instance.spec.origin {
+        state.copies.insert(new_instance.id, copy.source);
     }
     for snapshot in incoming {
-        state.snapshots.insert((fresh.id, snapshot.id), snapshot);
+        state.snapshots.insert((new_instance.id, snapshot.id), snapshot);
     }
 }
 
-/// Releases the source of a copy that is complete, with its snapshots, or has failed.
+/// Releases the source of a copy that has completed or failed. On success, the copied snapshots become ready.
 pub(super) fn end(state: &mut ClusterState, id: InstanceId, made: bool) {
     // A copy that failed, and released its source then, may still be completed by a retry.
     state.copies.remove(&id);

@@ -5,7 +5,11 @@ use crate::volume::{CopyOf, Volume};
 use crate::{ClusterState, Rejected, SnapshotId, VolumeId};
 
 /// Refuses changes that would remove data that a copy still needs: of the whole volume, or of one snapshot.
-pub(super) fn not_a_source(state: &ClusterState, id: impl Into<VolumeId>, snapshot: Option<SnapshotId>) -> Outcome {
+pub(super) fn check_not_being_copied(
+    state: &ClusterState,
+    id: impl Into<VolumeId>,
+    snapshot: Option<SnapshotId>,
+) -> Outcome {
     let id = id.into();
     let roots = state.copies.iter().filter(|(_, source)| VolumeId::from(**source) == id).filter_map(|(target, _)| {
         let target = state.instances.get(target)?;

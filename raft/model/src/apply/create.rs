@@ -1,8 +1,8 @@
-//! New instances: made from an image, a copy of another one, or from elsewhere.
+//! Creation of instances: from an image, as a copy of another instance, or by import.
 
 use std::collections::BTreeSet;
 
-use super::lookup::{self, open_member};
+use super::lookup::{self, check_member_active};
 use super::spec::check_spec;
 use super::{Outcome, exists, invalid, not_found};
 use crate::instance::{Instance, Intent, Origin, PendingWork, Placement, Run};
@@ -10,12 +10,9 @@ use crate::snapshot::{Snapshot, Stage};
 use crate::target::Target;
 use crate::{ClusterState, Epoch, Generation, Rejected, VolumeId};
 
-/// Whether the instance was created by an earlier try of the same command: the proposer retries because it does not know
-/// whether that one succeeded.
-///
-/// # Errors
-/// There cannot be a new instance of this id and name.
-fn is_known(state: &ClusterState, instance: &Instance) -> Result<bool, Rejected> {
+/// Whether an earlier attempt of the same command has already created the instance. The proposer retries when it does
+/// not know the outcome. Refuses if the id or the name is taken, or if the project does not exist.
+fn is_already_created(state: &ClusterState, instance: &Instance) -> Result<bool, Rejected> {
     if let Some(same) = state.instances.get(&instance.id) {
         // The instance may have been renamed since, so only fields that never change show that it is the same.
         return if same.project == instance.project && same.created_at == instance.created_at {
@@ -24,7 +21,7 @@ fn is_known(state: &ClusterState, instance: &Instance) -> Result<bool, Rejected>
             Err(exists("instance id", instance.id))
         };
     }
-    // Only an import can bring back what went with its member.
+    // An id can only be reused to import an instance that was lost when its member was removed by force.
     let is_lost = state.lost_volumes.contains_key(&VolumeId::from(instance.id));
     let returns = is_lost && instance.spec.origin == Origin::External;
     if state.tombstones.contains_key(&instance.id) && !returns {
@@ -41,13 +38,13 @@ fn is_known(state: &ClusterState, instance: &Instance) -> Result<bool, Rejected>
 }
 
 pub(super) fn create(state: &mut ClusterState, instance: &Instance) -> Outcome {
-    if is_known(state, instance)? {
+    if is_already_created(state, instance)? {
         return Ok(());
     }
     if instance.spec.origin == Origin::External {
         return Err(invalid("source", "an instance from elsewhere is imported, not created"));
     }
-    let incoming = incoming(state, instance)?;
+    let incoming = snapshots_to_copy(state, instance)?;
     match &instance.target {
         Target::Any => {}
         Target::Member(name) if state.members.values().any(|m| m.name == *name) => {}
@@ -60,31 +57,31 @@ pub(super) fn create(state: &mut ClusterState, instance: &Instance) -> Outcome {
 
 /// Creates an instance on the owner that the proposer has chosen. The snapshots become available with the content.
 pub(super) fn import(state: &mut ClusterState, instance: &Instance, snapshots: &[Snapshot]) -> Outcome {
-    if is_known(state, instance)? {
+    if is_already_created(state, instance)? {
         return Ok(());
     }
     if instance.spec.origin != Origin::External {
         return Err(invalid("source", "an instance that is not from elsewhere is created, not imported"));
     }
     match instance.placement {
-        Placement::On { node, epoch } if epoch > Epoch(0) => open_member(state, node)?,
+        Placement::On { node, epoch } if epoch > Epoch(0) => check_member_active(state, node)?,
         Placement::On { .. } | Placement::Unplaced { .. } | Placement::Moving(_) => {
             return Err(Rejected::Stale("an imported instance has a home, and its epoch is at least 1".into()));
         }
     }
-    let incoming = arriving(state, instance, snapshots)?;
+    let incoming = imported_snapshots(state, instance, snapshots)?;
     add(state, instance.clone(), incoming)?;
     if state.lost_volumes.remove(&VolumeId::from(instance.id)) {
         state.tombstones.remove(&instance.id);
     }
     // A recovered guest may already be running, and its owner counts its starts.
-    let mut fresh = lookup::find(state, instance.id)?;
-    fresh.run.start = fresh.run.start.max(instance.run.start);
+    let mut new_instance = lookup::find(state, instance.id)?;
+    new_instance.run.start = new_instance.run.start.max(instance.run.start);
     Ok(())
 }
 
-/// Returns the snapshots that arrive with the content of an instance from elsewhere.
-pub(super) fn arriving(
+/// Validates the snapshots that arrive with the content of an imported instance, and returns their records.
+pub(super) fn imported_snapshots(
     state: &ClusterState,
     instance: &Instance,
     snapshots: &[Snapshot],
@@ -104,10 +101,10 @@ pub(super) fn arriving(
     Ok(incoming)
 }
 
-/// Adds a new instance where it is, with the snapshots that arrive with its content.
+/// Stores a new instance with its given placement, and the snapshots that arrive with its content.
 fn add(state: &mut ClusterState, instance: Instance, incoming: Vec<Snapshot>) -> Outcome {
     check_spec(state, &instance.project, &instance.spec)?;
-    let fresh = Instance {
+    let new_instance = Instance {
         pending: PendingWork::default(),
         generation: Generation(1),
         report: None,
@@ -118,19 +115,19 @@ fn add(state: &mut ClusterState, instance: Instance, incoming: Vec<Snapshot>) ->
         },
         ..instance
     };
-    super::volume::usable(state, &fresh, fresh.run.intent == Intent::Running)?;
-    super::address::settle(state, &fresh)?;
-    super::copy::begin(state, &fresh, incoming);
-    if let Origin::Image(fingerprint) = &fresh.spec.origin {
-        super::image::used(state, &fresh.project, fingerprint, fresh.created_at);
+    super::volume::check_usable(state, &new_instance, new_instance.run.intent == Intent::Running)?;
+    super::address::update_for_instance(state, &new_instance)?;
+    super::copy::begin(state, &new_instance, incoming);
+    if let Origin::Image(fingerprint) = &new_instance.spec.origin {
+        super::image::record_use(state, &new_instance.project, fingerprint, new_instance.created_at);
     }
-    state.instance_names.insert((fresh.project.clone(), fresh.name.clone()), fresh.id);
-    state.instances.insert(fresh.id, fresh);
+    state.instance_names.insert((new_instance.project.clone(), new_instance.name.clone()), new_instance.id);
+    state.instances.insert(new_instance.id, new_instance);
     Ok(())
 }
 
-/// Checks that the origin of the instance exists, and returns the snapshots to copy along.
-pub(super) fn incoming(state: &ClusterState, instance: &Instance) -> Result<Vec<Snapshot>, Rejected> {
+/// Checks that the origin of the instance exists, and returns the snapshots to copy from it.
+pub(super) fn snapshots_to_copy(state: &ClusterState, instance: &Instance) -> Result<Vec<Snapshot>, Rejected> {
     match &instance.spec.origin {
         Origin::Empty | Origin::External => Ok(Vec::new()),
         Origin::Image(fingerprint) => {

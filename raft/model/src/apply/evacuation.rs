@@ -1,7 +1,7 @@
 //! Steps of evacuations. The leader plans them; apply only checks that they match the state that they were planned for.
 
-use super::evacuation_mark::remark;
-use super::lookup::{alive, find};
+use super::evacuation_mark::update_mark;
+use super::lookup::{find, find_active};
 use super::run::set_run;
 use super::{Outcome, not_found};
 use crate::command::EvacuationStep;
@@ -10,8 +10,8 @@ use crate::instance::Placement;
 use crate::member::{Duty, PlannedMembers};
 use crate::{ClusterState, InstanceId, NodeId, Rejected, Timestamp};
 
-/// Records a new order. It replaces one that is not done.
-pub(super) fn order(state: &mut ClusterState, id: NodeId, order: Order, planned: &PlannedMembers) -> Outcome {
+/// Records an order to evacuate or restore a member. It replaces any unfinished order.
+pub(super) fn set_order(state: &mut ClusterState, id: NodeId, order: Order, planned: &PlannedMembers) -> Outcome {
     let member = state.members.get_mut(&id).ok_or_else(|| not_found("member", id))?;
     member.duty = match order.task {
         Task::Evacuate(_) => Duty::Evacuated,
@@ -22,8 +22,8 @@ pub(super) fn order(state: &mut ClusterState, id: NodeId, order: Order, planned:
     Ok(())
 }
 
-/// Clears the order that was given at `at`: nothing is left to do for it.
-pub(super) fn done(state: &mut ClusterState, id: NodeId, at: Timestamp) -> Outcome {
+/// Clears the completed order, which is identified by its time `at`.
+pub(super) fn complete_order(state: &mut ClusterState, id: NodeId, at: Timestamp) -> Outcome {
     let member = state.members.get_mut(&id).ok_or_else(|| not_found("member", id))?;
     if member.order.is_some_and(|order| order.at == at) {
         member.order = None;
@@ -33,7 +33,7 @@ pub(super) fn done(state: &mut ClusterState, id: NodeId, at: Timestamp) -> Outco
 }
 
 pub(super) fn step(state: &mut ClusterState, id: InstanceId, step: &EvacuationStep) -> Outcome {
-    let found = alive(state, id)?;
+    let found = find_active(state, id)?;
     if found.pending.evacuation != step.expect {
         return Err(Rejected::Stale(format!("instance {} has gone on meanwhile", found.name)));
     }
@@ -46,7 +46,7 @@ pub(super) fn step(state: &mut ClusterState, id: InstanceId, step: &EvacuationSt
     if begins.is_some_and(|to| !of_order(to.order)) {
         return Err(Rejected::Stale("the order is done, or has given way to another".into()));
     }
-    // This may be refused, so it comes first.
+    // `set_run` can refuse, so it must precede all other changes.
     if let Some((intent, stop)) = step.run {
         set_run(state, id, intent, false, stop, step.at)?;
     }
@@ -56,5 +56,5 @@ pub(super) fn step(state: &mut ClusterState, id: InstanceId, step: &EvacuationSt
     }
     instance.pending.evacuation = step.to.clone();
     drop(instance);
-    remark(state, id)
+    update_mark(state, id)
 }

@@ -1,4 +1,4 @@
-//! Updates the mark that an evacuation leaves on an instance.
+//! Maintains the configuration key that names the member from which an instance was evacuated.
 
 use super::Outcome;
 use super::lookup::find;
@@ -6,7 +6,7 @@ use crate::evacuation::MARK;
 use crate::{ClusterState, InstanceId};
 
 /// Sets the `MARK` of the instance to match its evacuation, overwriting anything that a user wrote there.
-pub(super) fn remark(state: &mut ClusterState, id: InstanceId) -> Outcome {
+pub(super) fn update_mark(state: &mut ClusterState, id: InstanceId) -> Outcome {
     let Some(present) = state.instances.get(&id) else { return find(state, id).map(drop) };
     let origin = present.pending.evacuation.as_ref().and_then(|evacuation| state.members.get(&evacuation.origin));
     let origin = origin.map(|member| member.name.to_string());

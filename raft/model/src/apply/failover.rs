@@ -2,12 +2,12 @@
 
 use std::collections::BTreeSet;
 
-use super::evacuation_mark::remark;
-use super::lookup::{alive, find, open_member, owned};
-use super::relocate::{arrive, under_way, volumes_are_there};
+use super::evacuation_mark::update_mark;
+use super::lookup::{check_member_active, find, find_active, find_at_epoch};
+use super::relocate::{arrive, check_volumes_on_target, find_move};
 use super::volume::attached_move;
 use super::{Outcome, group_move, invalid, not_found};
-use crate::change::{Change, Held};
+use crate::change::{Change, ProjectObject};
 use crate::command::FailoverCommand;
 use crate::evacuation::Evacuation;
 use crate::failover::Round;
@@ -17,17 +17,17 @@ use crate::member::{Health, PlannedMembers};
 use crate::target::Target;
 use crate::{ClusterState, Epoch, InstanceId, NodeId, ProjectName, Rejected, SnapshotId, Timestamp};
 
-/// How many lost epochs of a volume are remembered.
-const ABANDONED: usize = 8;
-/// Why a restore or a refresh has failed.
-const LOST: &str = "its member was lost, and another one has taken over";
+/// Maximum number of abandoned epochs that are remembered per volume.
+const MAX_ABANDONED_EPOCHS: usize = 8;
+/// Failure reason of a restore or a refresh that a failover interrupts.
+const FAILOVER_REASON: &str = "its member was lost, and another one has taken over";
 
 impl Change for FailoverCommand {
     fn apply(&self, state: &mut ClusterState) -> Outcome {
         match self {
             FailoverCommand::Begin { round, lease_ms } => begin(state, *round, *lease_ms),
             FailoverCommand::Guard { id, epoch, on } => {
-                owned(state, *id, *epoch)?.pending.guarded = on.then_some(*epoch);
+                find_at_epoch(state, *id, *epoch)?.pending.guarded = on.then_some(*epoch);
                 Ok(())
             }
             FailoverCommand::Fence { node, at, planned } => fence(state, *node, *at, planned),
@@ -43,14 +43,14 @@ impl Change for FailoverCommand {
         if is_planned { LEVEL_11 } else { LEVEL_9 }
     }
 
-    fn held(_: &ClusterState, _: &ProjectName) -> Vec<Held<Self>> {
+    fn project_objects(_: &ClusterState, _: &ProjectName) -> Vec<ProjectObject<Self>> {
         Vec::new()
     }
 
-    fn broken(state: &ClusterState, broken: &mut Vec<String>) {
+    fn check_invariants(state: &ClusterState, violations: &mut Vec<String>) {
         let is_back = |node: &&NodeId| !state.members.get(*node).is_some_and(|m| m.health != Health::Online);
         if let Some(node) = state.failover.fenced.keys().find(is_back) {
-            broken.push(format!("member {node} is fenced, and is online or does not exist"));
+            violations.push(format!("member {node} is fenced, and is online or does not exist"));
         }
     }
 }
@@ -60,9 +60,10 @@ fn begin(state: &mut ClusterState, round: Round, lease_ms: u64) -> Outcome {
     if round < before.round {
         return Err(Rejected::Stale("another leader decides about failover".into()));
     }
-    // Only the leader that has granted longer leases knows when they have ended.
+    // Leases that an earlier leader granted may still be running, so a new term cannot shorten the lease time.
     let longest = if round.term > before.round.term { lease_ms.max(before.lease_ms) } else { lease_ms };
-    (state.failover.round, state.failover.lease_ms) = (round, longest);
+    state.failover.round = round;
+    state.failover.lease_ms = longest;
     Ok(())
 }
 
@@ -78,7 +79,7 @@ fn fence(state: &mut ClusterState, node: NodeId, at: Timestamp, planned: &Planne
     if let Some(member) = state.members.get_mut(&node) {
         member.planned.clone_from(planned);
     }
-    super::leftover::leave_all(state, node);
+    super::leftover::remove_deleted_on(state, node);
     Ok(())
 }
 
@@ -86,13 +87,13 @@ fn take_over(state: &mut ClusterState, id: InstanceId, epoch: Epoch, to: NodeId,
     if round != state.failover.round {
         return Err(Rejected::Stale("another round of decisions has begun".into()));
     }
-    // The leader decides about each instance of a group, and the first decision has taken all of them.
+    // The leader proposes a takeover for each instance of a group, but the first one has already moved them all.
     let along = state.instances.get(&id).filter(|found| !found.pending.moves_with.is_empty());
     let along = along.and_then(|found| found.placement.moving_to(to));
     if along.is_some_and(|moving| moving.epoch == epoch && moving.stage() == Some(LiveStage::Lost)) {
         return Ok(());
     }
-    let found = alive(state, id)?;
+    let found = find_active(state, id)?;
     let owner = found.placement.owner().filter(|(_, present)| *present == epoch).map(|(node, _)| node);
     let from = owner.ok_or_else(|| Rejected::Stale(format!("instance {} has another home", found.name)))?;
     let before = state.clone();
@@ -101,40 +102,41 @@ fn take_over(state: &mut ClusterState, id: InstanceId, epoch: Epoch, to: NodeId,
         if !(instance.is_guarded() || state.is_fenced(from)) {
             return Err(Rejected::Busy(format!("instance {} may still run", instance.name)));
         }
-        can_begin_with_copy(state, &alive(state, instance.id)?, to)?;
+        check_takeover(state, &find_active(state, instance.id)?, to)?;
     }
     if group.volumes.is_empty() {
-        volumes_are_there(state, &found, &plan(state, &found, to), &[], to)?;
+        check_volumes_on_target(state, &found, &plan(state, &found, to), &[], to)?;
     } else if let Some(why) = state.cannot_copy(&group) {
         return Err(invalid("devices", why));
     }
     let live = Some(Live { stage: LiveStage::Lost, ..Live::begun(None, false) });
-    group_move::begin(state, &group, (to, live), |instance| plan(&before, instance, to))?;
+    group_move::begin(state, &group, to, live, |instance| plan(&before, instance, to))?;
     for paused in group.instances.iter().filter(|instance| instance.run.intent == Intent::Frozen) {
-        // What it had in memory is lost, even if it stays in the end.
+        // The memory of the paused guest is lost, even if the takeover is aborted later.
         find(state, paused.id)?.run.intent = Intent::Running;
     }
     Ok(())
 }
 
-/// Work on the instance's content is ignored, as are copies of it in progress: only its lost owner could finish that
-/// work, or be the source of the copies.
-fn can_begin_with_copy(state: &ClusterState, found: &Instance, to: NodeId) -> Outcome {
+/// Checks that member `to` can take over the instance. Pending work on the instance's content and unfinished copies of
+/// it do not prevent that: only the lost owner could have completed them.
+fn check_takeover(state: &ClusterState, found: &Instance, to: NodeId) -> Outcome {
     let name = &found.name;
     if !state.successors_of(found).contains(&to) {
         return Err(Rejected::Stale(format!("member {to} keeps no copy of instance {name}")));
     }
-    open_member(state, to)?;
+    check_member_active(state, to)?;
     if !state.online(to) {
         return Err(Rejected::Stale(format!("member {to} is offline, too")));
     }
-    if !found.made() {
+    if !found.has_root_volume() {
         return Err(Rejected::Busy(format!("instance {name} has no root file system yet")));
     }
     Ok(())
 }
 
-/// Nothing changes but the member, if its user has chosen one. One that was evacuated may come back to its own.
+/// Returns the move plan of a takeover. Only the placement target changes: an instance that is pinned to a member is
+/// pinned to the new one, and an evacuated instance that returns to its original member gets its former target back.
 fn plan(state: &ClusterState, found: &Instance, to: NodeId) -> MovePlan {
     let Instance { target, project, name, spec, pending, .. } = found.clone();
     let target = match (pending.evacuation, target, state.members.get(&to)) {
@@ -156,39 +158,40 @@ fn complete(
     if state.instances.get(&id).is_some_and(is_done) {
         return Ok(());
     }
-    let (found, on_its_way) = under_way(state, id, target_epoch)?;
-    if on_its_way.stage() != Some(LiveStage::Lost) {
+    let (found, current_move) = find_move(state, id, target_epoch)?;
+    if current_move.stage() != Some(LiveStage::Lost) {
         return Err(Rejected::Stale(format!("instance {id} was not lost")));
     }
     let before = state.clone();
     arrive(state, id, target_epoch, at)?;
     if !state.instances.get(&id).is_some_and(is_done) {
-        // Something that it needs is gone, and the move was aborted.
+        // An object that the instance needs no longer exists, so the move was aborted.
         return Ok(());
     }
     let group = before.moving_group(&found);
-    // A shared volume loses nothing. Its job may have been done, so the new holder repeats it.
+    // A shared volume loses no data. Its job may or may not have completed, so the new holder repeats it.
     for volume in group.volumes.iter().filter(|volume| !before.is_shared_volume(volume.id)) {
         let mut epochs = state.abandoned_volumes.get(&volume.id).cloned().unwrap_or_default();
-        abandon(&mut epochs, [volume.epoch]);
+        record_abandoned(&mut epochs, [volume.epoch]);
         state.abandoned_volumes.insert(volume.id, epochs);
-        attached_move::revert(state, volume, snapshots, LOST);
+        attached_move::continue_from_copy(state, volume, snapshots, FAILOVER_REASON);
     }
     let mut moves = group.instances.iter().filter_map(|instance| Some((*instance, instance.placement.moving()?)));
-    moves.try_for_each(|moved| revert(state, moved, snapshots))
+    moves.try_for_each(|(instance, moving)| continue_from_copy(state, instance, moving, snapshots))
 }
 
-fn abandon(epochs: &mut BTreeSet<Epoch>, lost: impl IntoIterator<Item = Epoch>) {
+fn record_abandoned(epochs: &mut BTreeSet<Epoch>, lost: impl IntoIterator<Item = Epoch>) {
     epochs.extend(lost);
-    while epochs.len() > ABANDONED {
+    while epochs.len() > MAX_ABANDONED_EPOCHS {
         epochs.pop_first();
     }
 }
 
-/// Records that an instance continues from a standby copy, which has only these snapshots. A shared volume loses nothing.
-fn revert(
+/// Records that an instance continues from a standby copy that has only `snapshots`. A shared volume loses no data.
+fn continue_from_copy(
     state: &mut ClusterState,
-    (found, on_its_way): (&Instance, &Move),
+    found: &Instance,
+    current_move: &Move,
     snapshots: &BTreeSet<SnapshotId>,
 ) -> Outcome {
     let id = found.id;
@@ -197,34 +200,37 @@ fn revert(
     if found.starts_after_loss() {
         instance.run.intent = Intent::Running;
     }
-    // What was evacuated still belongs to its member, to which a restore brings it back.
-    let is_away = |evacuation: &Evacuation| Some(evacuation.origin) != on_its_way.to;
+    // An evacuated instance still belongs to its original member, and returns when that member is restored.
+    let is_away = |evacuation: &Evacuation| Some(evacuation.origin) != current_move.to;
     instance.pending.evacuation = found.pending.evacuation.clone().filter(is_away);
     if is_copy {
         // After a failed rebuild, the disk's epoch is older than the owner's.
-        abandon(&mut instance.pending.abandoned, found.pending.kept_root.into_iter().chain([on_its_way.epoch]));
+        record_abandoned(
+            &mut instance.pending.abandoned,
+            found.pending.kept_root.into_iter().chain([current_move.epoch]),
+        );
     }
-    let repeated = found.pending_restore().filter(|_| !is_copy);
+    let repeated = if is_copy { None } else { found.pending_restore() };
     if let Some(restore) = repeated {
-        // The start is a request of its own, after the restore.
+        // Restarting the guest is a separate request that follows the restore.
         instance.pending.restore = Some(Restore { request: instance.run.request, ..restore });
         instance.run.request += 1;
     }
     drop(instance);
-    remark(state, id)?;
+    update_mark(state, id)?;
     if repeated.is_none() {
-        // No copy is made meanwhile, so this one has the content from before.
-        super::restore::end(state, id, Some(LOST))?;
+        // Standby copies are not updated during a restore, so this copy has the content from before the restore.
+        super::restore::end(state, id, Some(FAILOVER_REASON))?;
     }
-    super::refresh::end(state, id, Some(LOST))?;
+    super::refresh::end(state, id, Some(FAILOVER_REASON))?;
     if is_copy {
         super::snapshot_stage::forget_lost(state, id.into(), snapshots);
     }
     Ok(())
 }
 
-/// A member that is heard again is not off.
-pub(super) fn back(state: &mut ClusterState, node: NodeId) {
+/// Lifts the fence of a member that is online again or is being removed.
+pub(super) fn unfence(state: &mut ClusterState, node: NodeId) {
     if state.failover.fenced.remove(&node).is_some()
         && let Some(member) = state.members.get_mut(&node)
     {

@@ -1,7 +1,7 @@
 //! Begins the move of an instance group, for an evacuation or a failover.
 //!
-//! All of the group gets one target and one epoch. A commit or an abort of any instance applies to all of them, so the target
-//! commits only once it has every volume.
+//! All instances and volumes of the group get the same target and epoch. A commit or an abort of any instance applies
+//! to all of them, so the target commits only once it has every volume.
 
 use super::lookup::find;
 use super::{Outcome, invalid};
@@ -13,7 +13,8 @@ use crate::{ClusterState, NodeId};
 pub(super) fn begin(
     state: &mut ClusterState,
     group: &InstanceGroup<'_>,
-    (to, live): (NodeId, Option<Live>),
+    to: NodeId,
+    live: Option<Live>,
     plan: impl Fn(&Instance) -> MovePlan,
 ) -> Outcome {
     if let Some(why) = group.volumes.iter().find_map(|volume| state.name_conflict(to, volume)) {
@@ -24,7 +25,7 @@ pub(super) fn begin(
     let target_epoch = latest.unwrap_or_default().next();
     for found in &group.instances {
         let Some((from, epoch)) = found.placement.owner() else { continue };
-        // The last user of a volume fetches it.
+        // The last of the instances that use a volume transfers it.
         for volume in state.volumes_of(found).iter().map(|volume| volume.id).collect::<Vec<_>>() {
             state.volume_moves.insert(volume, (found.id, target_epoch));
         }
@@ -38,12 +39,12 @@ pub(super) fn begin(
     Ok(())
 }
 
-pub(super) fn broken(state: &ClusterState, broken: &mut Vec<String>) {
+pub(super) fn check_invariants(state: &ClusterState, violations: &mut Vec<String>) {
     let route = |i: &Instance| i.placement.moving().map(|moving| (moving.from, moving.to, moving.target_epoch));
     for instance in state.instances.values() {
         let is_along = |other: &Instance| route(other).is_some() && route(other) == route(instance);
         if !instance.pending.moves_with.iter().all(|id| state.instances.get(id).is_some_and(is_along)) {
-            broken.push(format!("instance {} moves without the rest of its group", instance.name));
+            violations.push(format!("instance {} moves without the rest of its group", instance.name));
         }
     }
 }

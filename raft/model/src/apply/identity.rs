@@ -2,7 +2,7 @@
 
 use super::{Outcome, exists, not_found};
 use crate::access::{IdentityId, Method};
-use crate::change::{Change, Held};
+use crate::change::{Change, ProjectObject};
 use crate::command::IdentityCommand;
 use crate::identity::{Certificate, Grant, Token};
 use crate::level::{LEVEL_9, LEVEL_11};
@@ -21,8 +21,8 @@ impl Change for IdentityCommand {
                 }
             }
             IdentityCommand::RedeemTrust { token, secret_hash, certificate, at } => {
-                let held = redeemable(state, *token, secret_hash, *at)?;
-                let Grant::Trust { name, kind, restricted, projects } = held.grant.clone() else {
+                let existing = find_valid_token(state, *token, secret_hash, *at)?;
+                let Grant::Trust { name, kind, restricted, projects } = existing.grant.clone() else {
                     return Err(Rejected::Token("it grants membership, not client trust".into()));
                 };
                 if state.certificates.contains_key(&certificate.fingerprint) {
@@ -73,12 +73,12 @@ impl Change for IdentityCommand {
                 Ok(())
             }
             IdentityCommand::ReplaceCertificate { old, new, certificate } => {
-                let held = state.certificates.get(old).ok_or_else(|| not_found("certificate", old))?;
+                let existing = state.certificates.get(old).ok_or_else(|| not_found("certificate", old))?;
                 if state.certificates.contains_key(new) {
                     return Err(exists("certificate", new));
                 }
                 let renewed =
-                    Certificate { fingerprint: new.clone(), certificate: certificate.clone(), ..held.clone() };
+                    Certificate { fingerprint: new.clone(), certificate: certificate.clone(), ..existing.clone() };
                 state.certificates.remove(old);
                 state.access.replace_certificate(old, new);
                 state.certificates.insert(new.clone(), renewed);
@@ -101,11 +101,11 @@ impl Change for IdentityCommand {
         }
     }
 
-    fn held(_: &ClusterState, _: &ProjectName) -> Vec<Held<Self>> {
+    fn project_objects(_: &ClusterState, _: &ProjectName) -> Vec<ProjectObject<Self>> {
         Vec::new()
     }
 
-    fn broken(_: &ClusterState, _: &mut Vec<String>) {}
+    fn check_invariants(_: &ClusterState, _: &mut Vec<String>) {}
 }
 
 fn add_token(state: &mut ClusterState, token: &Token) -> Outcome {
@@ -119,7 +119,7 @@ fn add_token(state: &mut ClusterState, token: &Token) -> Outcome {
             return Err(exists("member", name));
         }
         // A newer token for the same name replaces the older one: only one joiner can have the name.
-        state.tokens.retain(|_, held| held.grant != token.grant);
+        state.tokens.retain(|_, existing| existing.grant != token.grant);
     }
     state.tokens.insert(token.id, token.clone());
     Ok(())
@@ -127,7 +127,7 @@ fn add_token(state: &mut ClusterState, token: &Token) -> Outcome {
 
 /// Returns the token, if its secret is correct and it has not expired. Unknown tokens and wrong secrets give the same
 /// error, so that it reveals nothing to an attacker.
-pub(super) fn redeemable<'a>(
+pub(super) fn find_valid_token<'a>(
     state: &'a ClusterState,
     id: TokenId,
     secret_hash: &Fingerprint,
@@ -153,7 +153,7 @@ mod tests {
         let mut state = ClusterState::default();
         state.apply(&Command::Cluster(ClusterCommand::Init(Box::new(testing::init())))).unwrap();
         let name = |digit: &str| Fingerprint::new(digit.repeat(64)).unwrap();
-        let held = Certificate {
+        let existing = Certificate {
             fingerprint: name("a"),
             name: "laptop".into(),
             kind: CertificateKind::Client,
@@ -162,7 +162,7 @@ mod tests {
             projects: [ProjectName::default_project()].into(),
             description: "d".into(),
         };
-        state.apply(&Command::Identity(IdentityCommand::AddCertificate(held.clone()))).unwrap();
+        state.apply(&Command::Identity(IdentityCommand::AddCertificate(existing.clone()))).unwrap();
         let replace = |old: &str, new: &str| {
             Command::Identity(IdentityCommand::ReplaceCertificate {
                 old: name(old),
@@ -176,7 +176,7 @@ mod tests {
         assert!(state.apply(&replace("b", "c")).is_err(), "there is no such certificate");
         assert!(state.apply(&replace("a", "a")).is_err(), "it exists already");
         state.apply(&replace("a", "b")).unwrap();
-        let renewed = Certificate { fingerprint: name("b"), certificate: "new".into(), ..held };
+        let renewed = Certificate { fingerprint: name("b"), certificate: "new".into(), ..existing };
         assert_eq!(state.certificates.values().collect::<Vec<_>>(), [&renewed]);
     }
 }

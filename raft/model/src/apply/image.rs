@@ -5,16 +5,16 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::{Outcome, exists, invalid, not_found};
-use crate::change::{Change, Held, Scope, Section};
+use crate::change::{Change, ProjectObject, Scope, Section};
 use crate::command::ImageCommand;
 use crate::image::{Alias, Edit, Image, own};
 use crate::instance::{Instance, Origin};
 use crate::level::LEVEL_10;
 use crate::{AliasKey, AliasName, ClusterState, Fingerprint, ImageKey, NodeId, ProjectName, Rejected, Timestamp};
 
-/// Number of images that a refusal names, and of digits by which it names those without an alias.
-const NAMED: usize = 10;
-const SHORT: usize = 12;
+/// Maximum number of images that a refusal lists, and the number of fingerprint digits for an image without an alias.
+const MAX_LISTED_IMAGES: usize = 10;
+const SHORT_FINGERPRINT_LENGTH: usize = 12;
 
 impl Change for ImageCommand {
     fn apply(&self, state: &mut ClusterState) -> Outcome {
@@ -29,10 +29,10 @@ impl Change for ImageCommand {
             }
             ImageCommand::Remove(id) => remove(state, id),
             ImageCommand::AddHolder { fingerprint, node } => {
-                known_member(state, *node)?;
+                check_member_exists(state, *node)?;
                 let mut holders = holders(state, fingerprint)?;
                 holders.insert(*node);
-                hold(state, fingerprint, &holders);
+                set_holders(state, fingerprint, &holders);
                 Ok(())
             }
             ImageCommand::DropHolder { fingerprint, node } => {
@@ -40,7 +40,7 @@ impl Change for ImageCommand {
                 if holders.remove(node) && holders.is_empty() {
                     return Err(Rejected::Busy(format!("member {node} holds the only copy of image {fingerprint}")));
                 }
-                hold(state, fingerprint, &holders);
+                set_holders(state, fingerprint, &holders);
                 Ok(())
             }
             ImageCommand::SetAlias { alias, replace } => set_alias(state, alias, *replace),
@@ -55,7 +55,9 @@ impl Change for ImageCommand {
             ImageCommand::Edit { image: id, edit } => {
                 let image = image(state, id)?;
                 let Edit { public, auto_update, cached, expires_at, properties, profiles } = &**edit;
-                (image.public, image.auto_update, image.cached) = (*public, *auto_update, *cached);
+                image.public = *public;
+                image.auto_update = *auto_update;
+                image.cached = *cached;
                 image.expires_at = *expires_at;
                 image.properties = properties.clone();
                 image.profiles = profiles.clone();
@@ -63,7 +65,7 @@ impl Change for ImageCommand {
             }
             ImageCommand::Expire { image: id, unused_since } => {
                 let image = image(state, id)?;
-                if image.cached && image.wanted_at() <= *unused_since {
+                if image.cached && image.last_use() <= *unused_since {
                     remove(state, id)
                 } else {
                     Err(Rejected::Busy("the image is wanted again".into()))
@@ -92,40 +94,40 @@ impl Change for ImageCommand {
         Scope::stored_in(state, image.charged_to())
     }
 
-    fn held(state: &ClusterState, project: &ProjectName) -> Vec<Held<Self>> {
-        let held = |image: &Image| Held {
+    fn project_objects(state: &ClusterState, project: &ProjectName) -> Vec<ProjectObject<Self>> {
+        let to_object = |image: &Image| ProjectObject {
             section: Section::Images,
             what: "image",
             collection: "images",
             name: image.fingerprint.to_string(),
             removal: Some(ImageCommand::Remove(image.id())),
         };
-        state.images_of(project).map(held).collect()
+        state.images_of(project).map(to_object).collect()
     }
 
-    fn broken(state: &ClusterState, broken: &mut Vec<String>) {
+    fn check_invariants(state: &ClusterState, violations: &mut Vec<String>) {
         let known = |node: &NodeId| state.members.contains_key(node);
         let mut holders = BTreeMap::new();
         for (id, image) in state.images.iter() {
             if image.holders.is_empty() || !image.holders.iter().all(known) {
-                broken.push(format!("image {id} is held by nobody, or by a stranger"));
+                violations.push(format!("image {id} is held by nobody, or by a stranger"));
             }
             if *id != image.id() {
-                broken.push(format!("image {id} is kept under another fingerprint, or in another project"));
+                violations.push(format!("image {id} is kept under another fingerprint, or in another project"));
             }
             if let Err(why) = own::check(state, &image.project) {
-                broken.push(format!("image {id} may not be where it is: {why}"));
+                violations.push(format!("image {id} may not be where it is: {why}"));
             }
             if *holders.entry(&image.fingerprint).or_insert(&image.holders) != &image.holders {
-                broken.push(format!("image {id} has the files of another, and other holders"));
+                violations.push(format!("image {id} has the files of another, and other holders"));
             }
         }
         for (id, alias) in state.aliases.iter() {
             if *id != alias.id() {
-                broken.push(format!("alias {id} is kept under another name, or in another project"));
+                violations.push(format!("alias {id} is kept under another name, or in another project"));
             }
             if !state.images.contains_key(&alias.image()) {
-                broken.push(format!("alias {id} points to an image that its project does not have"));
+                violations.push(format!("alias {id} points to an image that its project does not have"));
             }
         }
     }
@@ -148,7 +150,7 @@ fn remove(state: &mut ClusterState, id: &ImageKey) -> Outcome {
 }
 
 /// Updates the last use of the image that an instance of a project is being created from.
-pub(super) fn used(state: &mut ClusterState, project: &ProjectName, fingerprint: &Fingerprint, at: Timestamp) {
+pub(super) fn record_use(state: &mut ClusterState, project: &ProjectName, fingerprint: &Fingerprint, at: Timestamp) {
     let id = state.image_key(project, fingerprint);
     // Members of level 1 do not store this, and replicas must not differ.
     if state.feature_level >= 2
@@ -164,7 +166,7 @@ fn holders(state: &ClusterState, fingerprint: &Fingerprint) -> Result<BTreeSet<N
 }
 
 /// Records the holders of the files in all images with this fingerprint.
-fn hold(state: &mut ClusterState, fingerprint: &Fingerprint, holders: &BTreeSet<NodeId>) {
+fn set_holders(state: &mut ClusterState, fingerprint: &Fingerprint, holders: &BTreeSet<NodeId>) {
     let ids: Vec<ImageKey> = state.images.keys().filter(|id| id.name == *fingerprint).cloned().collect();
     for id in ids {
         if let Some(image) = state.images.get_mut(&id) {
@@ -173,14 +175,11 @@ fn hold(state: &mut ClusterState, fingerprint: &Fingerprint, holders: &BTreeSet<
     }
 }
 
-/// Checks that no image is lost with a member. Images that came with an instance do not count: the cluster fetches them
-/// again when it needs them, and removes them by itself.
-///
-/// # Errors
-/// Names the images that only this member has.
-pub(super) fn held_elsewhere(state: &ClusterState, node: NodeId) -> Outcome {
-    let comes_again = |image: &Image| image.cached && image.update_source.is_some();
-    let is_lost = |image: &&Image| image.holders.iter().all(|holder| *holder == node) && !comes_again(image);
+/// Refuses the removal of a member that has the only copy of an image, and names those images. Cached images that were
+/// downloaded for an instance do not count: the cluster fetches them again when needed.
+pub(super) fn check_no_only_copy(state: &ClusterState, node: NodeId) -> Outcome {
+    let can_download_again = |image: &Image| image.cached && image.update_source.is_some();
+    let is_lost = |image: &&Image| image.holders.iter().all(|holder| *holder == node) && !can_download_again(image);
     let lost: Vec<&Image> = state.images.values().filter(is_lost).collect();
     if lost.is_empty() {
         return Ok(());
@@ -188,13 +187,13 @@ pub(super) fn held_elsewhere(state: &ClusterState, node: NodeId) -> Outcome {
     let name = |image: &&Image| {
         let name = match state.aliases.values().find(|alias| alias.image() == image.id()) {
             Some(alias) => alias.name.as_str(),
-            None => &image.fingerprint.as_str()[..SHORT],
+            None => &image.fingerprint.as_str()[..SHORT_FINGERPRINT_LENGTH],
         };
         format!("{name} (project {})", image.project)
     };
-    let mut names: Vec<String> = lost.iter().take(NAMED).map(name).collect();
-    if lost.len() > NAMED {
-        names.push(format!("and {} more", lost.len() - NAMED));
+    let mut names: Vec<String> = lost.iter().take(MAX_LISTED_IMAGES).map(name).collect();
+    if lost.len() > MAX_LISTED_IMAGES {
+        names.push(format!("and {} more", lost.len() - MAX_LISTED_IMAGES));
     }
     Err(Rejected::Busy(format!(
         "the member has the only copy of {} image(s): {}. Copy them to another cluster with `image copy`, or raise \
@@ -204,7 +203,7 @@ pub(super) fn held_elsewhere(state: &ClusterState, node: NodeId) -> Outcome {
     )))
 }
 
-fn known_member(state: &ClusterState, node: NodeId) -> Outcome {
+fn check_member_exists(state: &ClusterState, node: NodeId) -> Outcome {
     if state.members.contains_key(&node) { Ok(()) } else { Err(not_found("member", node)) }
 }
 
@@ -220,7 +219,7 @@ fn add(state: &mut ClusterState, image: &Image) -> Outcome {
         return Err(invalid("holders", "an image needs a member that holds it"));
     }
     for holder in &image.holders {
-        known_member(state, *holder)?;
+        check_member_exists(state, *holder)?;
     }
     let mut holders = image.holders.clone();
     if let Some(same) = state.image_with(&image.fingerprint) {
@@ -231,7 +230,7 @@ fn add(state: &mut ClusterState, image: &Image) -> Outcome {
         holders.extend(&same.holders);
     }
     state.images.insert(image.id(), image.clone());
-    hold(state, &image.fingerprint, &holders);
+    set_holders(state, &image.fingerprint, &holders);
     Ok(())
 }
 
@@ -264,7 +263,11 @@ fn rename_alias(state: &mut ClusterState, id: &AliasKey, to: &AliasName) -> Outc
 }
 
 /// Refuses to change which project's images a project uses while it has instances or images.
-pub(super) fn stay(state: &ClusterState, project: &ProjectName, config: &BTreeMap<String, String>) -> Outcome {
+pub(super) fn check_feature_change(
+    state: &ClusterState,
+    project: &ProjectName,
+    config: &BTreeMap<String, String>,
+) -> Outcome {
     if (state.image_project(project) == *project) == own::has(project, config) {
         return Ok(());
     }
@@ -278,7 +281,7 @@ pub(super) fn stay(state: &ClusterState, project: &ProjectName, config: &BTreeMa
 }
 
 /// Moves images and aliases to the new name of their project.
-pub(super) fn follow(state: &mut ClusterState, name: &ProjectName, to: &ProjectName) {
+pub(super) fn rename_project(state: &mut ClusterState, name: &ProjectName, to: &ProjectName) {
     let images: Vec<Image> = state.images_of(name).cloned().collect();
     for image in images {
         state.images.remove(&image.id());

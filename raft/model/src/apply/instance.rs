@@ -2,12 +2,12 @@
 
 mod invariant;
 
-use super::lookup::{alive, find, owned};
+use super::lookup::{find, find_active, find_at_epoch};
 use super::removal::remove;
-use super::run::{accept_report, follow_memory, set_run};
+use super::run::{accept_report, set_run, update_memory_size};
 use super::spec::replace_spec;
 use super::{Outcome, exists, expect_generation, not_found};
-use crate::change::{Change, Held, Scope, Section};
+use crate::change::{Change, ProjectObject, Scope, Section};
 use crate::command::InstanceCommand;
 use crate::instance::{Devices, Instance, Intent, Live, Memory, Phase, Placed, Placement, Spec};
 use crate::level::{LEVEL_9, LEVEL_10};
@@ -34,11 +34,11 @@ impl Change for InstanceCommand {
                 set_run(state, *id, *intent, *restart, *stop, *at)
             }
             InstanceCommand::Report { id, report } => {
-                accept_report(state, *id, report).and_then(|()| follow_memory(state, *id))
+                accept_report(state, *id, report).and_then(|()| update_memory_size(state, *id))
             }
             InstanceCommand::Forget { id, epoch } => forget(state, *id, *epoch),
             InstanceCommand::SetVolatile { id, epoch, set } => {
-                let mut instance = owned(state, *id, *epoch)?;
+                let mut instance = find_at_epoch(state, *id, *epoch)?;
                 for (key, value) in set.iter().filter(|(key, _)| keys::instance::VOLATILE.rest(key).is_some()) {
                     match value {
                         Some(value) => instance.spec.config.insert(key.clone(), value.clone()),
@@ -46,17 +46,17 @@ impl Change for InstanceCommand {
                     };
                 }
                 drop(instance);
-                follow_memory(state, *id)
+                update_memory_size(state, *id)
             }
             InstanceCommand::Restore { id, snapshot, spec, stop } => {
                 super::restore::begin(state, *id, *snapshot, spec, *stop)
             }
             InstanceCommand::Move { id, to, plan, expect } => {
-                super::relocate::begin(state, *id, *to, (plan, None), *expect)
+                super::relocate::begin(state, *id, *to, plan, None, *expect)
             }
             InstanceCommand::MoveRunning { id, to, plan, expect, budget_ms, may_restart } => {
                 let live = Live::begun(*budget_ms, *may_restart);
-                super::relocate::begin(state, *id, *to, (plan, Some(live)), *expect)
+                super::relocate::begin(state, *id, *to, plan, Some(live), *expect)
             }
             InstanceCommand::AdvanceMove { id, target_epoch, stage } => {
                 super::relocate::advance(state, *id, *target_epoch, *stage)
@@ -72,7 +72,7 @@ impl Change for InstanceCommand {
             }
             InstanceCommand::Evacuate { id, step } => super::evacuation::step(state, *id, step),
             InstanceCommand::Rebuild { id, spec, snapshots_too, at, expect } => {
-                super::rebuild::begin(state, *id, spec, (*snapshots_too, *at), *expect)
+                super::rebuild::begin(state, *id, spec, *snapshots_too, *at, *expect)
             }
             InstanceCommand::AbortRebuild { id, report } => super::rebuild::abort(state, *id, report),
             InstanceCommand::Import { instance, snapshots } | InstanceCommand::Recover { instance, snapshots } => {
@@ -193,22 +193,22 @@ impl Change for InstanceCommand {
         }
     }
 
-    fn held(state: &ClusterState, project: &ProjectName) -> Vec<Held<Self>> {
-        let held = |instance: &Instance| Held {
+    fn project_objects(state: &ClusterState, project: &ProjectName) -> Vec<ProjectObject<Self>> {
+        let to_object = |instance: &Instance| ProjectObject {
             section: Section::Instances,
             what: "instance",
             collection: "instances",
             name: instance.name.to_string(),
             removal: None,
         };
-        state.instances.values().filter(|i| i.project == *project).map(held).collect()
+        state.instances.values().filter(|i| i.project == *project).map(to_object).collect()
     }
 
-    fn broken(state: &ClusterState, broken: &mut Vec<String>) {
-        invariant::check(state, broken);
-        super::standby::broken(state, broken);
-        super::group_move::broken(state, broken);
-        super::leftover::broken(state, broken);
+    fn check_invariants(state: &ClusterState, violations: &mut Vec<String>) {
+        invariant::check(state, violations);
+        super::standby::check_invariants(state, violations);
+        super::group_move::check_invariants(state, violations);
+        super::leftover::check_invariants(state, violations);
     }
 }
 
@@ -238,7 +238,7 @@ fn place(state: &mut ClusterState, id: InstanceId, node: NodeId, epoch: Epoch) -
     }
     if let Some(found) = state.instances.get(&id) {
         let placed = Instance { placement: Placement::On { node, epoch }, ..found.clone() };
-        super::volume::usable(state, &placed, false)?;
+        super::volume::check_usable(state, &placed, false)?;
     }
     let mut instance = find(state, id)?;
     match instance.placement {
@@ -256,15 +256,15 @@ fn place(state: &mut ClusterState, id: InstanceId, node: NodeId, epoch: Epoch) -
 fn update_spec(state: &mut ClusterState, id: InstanceId, expect: Option<Generation>, spec: &Spec) -> Outcome {
     let found = state.instances.get(&id).ok_or_else(|| not_found("instance", id))?;
     expect_generation("instance", expect, found.generation)?;
-    let found = alive(state, id)?;
+    let found = find_active(state, id)?;
     if found.pending.former_spec.is_some() {
-        // If that fails, the edit would be lost.
+        // A failed restore reverts the configuration, which would discard this edit.
         return Err(Rejected::Busy(format!("instance {} is being restored", found.name)));
     }
     if state.feature_level >= LEVEL_10 {
         crate::held_device::check_volumes(state, &found, spec)?;
     }
-    state.keeps_root(&found, state, &found.project, spec)?;
+    state.check_root_not_shrunk(&found, state, &found.project, spec)?;
     replace_spec(state, &found, spec)
 }
 
@@ -295,7 +295,7 @@ fn forget(state: &mut ClusterState, id: InstanceId, epoch: Epoch) -> Outcome {
         state.leftovers.remove(&id);
         return Ok(());
     }
-    let instance = owned(state, id, epoch)?;
+    let instance = find_at_epoch(state, id, epoch)?;
     if instance.run.intent != Intent::Deleted {
         return Err(Rejected::Busy(format!("instance {} is not being deleted", instance.name)));
     }

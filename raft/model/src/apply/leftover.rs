@@ -1,13 +1,13 @@
-//! Instances that are deleted while their member is off. Their names and addresses are free at once, and the member removes
-//! their disks when it is back.
+//! Instances that are deleted while their member is fenced. Their names and addresses are free at once, and the member
+//! removes their disks when it returns.
 
 use super::removal::remove;
 use crate::instance::Intent;
 use crate::{ClusterState, InstanceId, NodeId};
 
-/// Removes a deleted instance if its owner is fenced. Any other may still be running, and stays until its owner has
-/// terminated it.
-pub(super) fn leave(state: &mut ClusterState, id: InstanceId) {
+/// Removes a deleted instance if its owner is fenced, and records its disk as a leftover. If the owner is not fenced,
+/// the guest may still be running, so the record stays until the owner has terminated it.
+pub(super) fn remove_if_fenced(state: &mut ClusterState, id: InstanceId) {
     let deleted = state.instances.get(&id).filter(|instance| instance.run.intent == Intent::Deleted);
     let owner = deleted.and_then(|instance| Some((instance, instance.placement.owner()?.0)));
     let Some((instance, node)) = owner.filter(|(_, node)| state.is_fenced(*node)) else { return };
@@ -18,22 +18,22 @@ pub(super) fn leave(state: &mut ClusterState, id: InstanceId) {
     }
 }
 
-/// The same for all deleted instances of a member.
-pub(super) fn leave_all(state: &mut ClusterState, node: NodeId) {
+/// Removes all deleted instances of a fenced member, and records their disks as leftovers.
+pub(super) fn remove_deleted_on(state: &mut ClusterState, node: NodeId) {
     for id in state.assigned_to(node).map(|instance| instance.id).collect::<Vec<_>>() {
-        leave(state, id);
+        remove_if_fenced(state, id);
     }
 }
 
-/// Forgets the leftovers of a member that is removed.
-pub(super) fn end_all(state: &mut ClusterState, node: NodeId) {
+/// Drops the leftover records of a member that is being removed.
+pub(super) fn forget_member(state: &mut ClusterState, node: NodeId) {
     state.leftovers.retain(|_, (holder, _)| *holder != node);
 }
 
-pub(super) fn broken(state: &ClusterState, broken: &mut Vec<String>) {
+pub(super) fn check_invariants(state: &ClusterState, violations: &mut Vec<String>) {
     for (id, (node, _)) in state.leftovers.iter() {
         if state.instances.contains_key(id) || !state.members.contains_key(node) {
-            broken.push(format!("instance {id} is left over on member {node}, and exists or was on another one"));
+            violations.push(format!("instance {id} is left over on member {node}, and exists or was on another one"));
         }
     }
 }

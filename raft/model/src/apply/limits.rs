@@ -7,14 +7,14 @@ use crate::level::LEVEL_11;
 use crate::project::Project;
 use crate::{ClusterState, quota, restriction};
 
-/// Records what running virtual machines retain, if a change from `before` has lowered their limits.
+/// Records the resources that running VMs still occupy, if the change from `before` has lowered their limits.
 pub(super) fn record_retained(before: &ClusterState, state: &mut ClusterState, scope: &Scope) {
     if state.feature_level < LEVEL_11 {
         return;
     }
     let is_changed = |instance: &&Instance| before.instances.get(&instance.id) != Some(*instance);
     let candidates: Vec<&Instance> = match scope {
-        // This only saves time. Whether the changes are known differs between replicas.
+        // Only an optimization, which must not affect the result: not every replica knows which instances changed.
         Scope::One(_) if let Some(touched) = state.instances.changed_since(&before.instances) => {
             touched.iter().filter_map(|id| state.instances.get(id)).filter(is_changed).collect()
         }
@@ -31,10 +31,7 @@ pub(super) fn record_retained(before: &ClusterState, state: &mut ClusterState, s
     }
 }
 
-/// Checks the state against limits and restrictions, after a change from `before`.
-///
-/// # Errors
-/// Names the limit or restriction that is violated.
+/// Checks the state against project limits and restrictions, after a change from `before`.
 pub(super) fn check(before: &ClusterState, state: &ClusterState, scope: &Scope) -> Outcome {
     let one =
         |project: &Project| quota::check(before, state, project).and_then(|()| restriction::check(state, project));

@@ -8,14 +8,18 @@ use crate::{ClusterState, Epoch, InstanceId, NodeId, Rejected, Table, VolumeId};
 
 /// How many deleted instances are remembered. A creation in progress takes seconds; this many deletions take far
 /// longer.
-pub(super) const TOMBSTONES: u64 = 1024;
+pub(super) const MAX_TOMBSTONES: u64 = 1024;
 
 pub(super) fn find(state: &mut ClusterState, id: InstanceId) -> Result<InstanceMut<'_>, Rejected> {
     state.instances.get_mut(&id).ok_or_else(|| not_found("instance", id))
 }
 
 /// Returns the instance, if `epoch` is still its current one.
-pub(super) fn owned(state: &mut ClusterState, id: InstanceId, epoch: Epoch) -> Result<InstanceMut<'_>, Rejected> {
+pub(super) fn find_at_epoch(
+    state: &mut ClusterState,
+    id: InstanceId,
+    epoch: Epoch,
+) -> Result<InstanceMut<'_>, Rejected> {
     let instance = find(state, id)?;
     match instance.placement.owner() {
         Some((_, present)) if present == epoch => Ok(instance),
@@ -25,7 +29,7 @@ pub(super) fn owned(state: &mut ClusterState, id: InstanceId, epoch: Epoch) -> R
 }
 
 /// Returns the instance, unless it is being deleted or moved.
-pub(super) fn alive(state: &ClusterState, id: InstanceId) -> Result<Instance, Rejected> {
+pub(super) fn find_active(state: &ClusterState, id: InstanceId) -> Result<Instance, Rejected> {
     let found = state.instances.get(&id).ok_or_else(|| not_found("instance", id))?;
     if let Placement::Moving(to) = &found.placement {
         return Err(to.busy(&found.name));
@@ -40,13 +44,13 @@ pub(super) fn alive(state: &ClusterState, id: InstanceId) -> Result<Instance, Re
 pub(super) fn add_tombstone<K: Ord + Clone>(tombstones: &mut Table<K, u64>, removed: &mut u64, id: K) {
     *removed += 1;
     tombstones.insert(id, *removed);
-    let kept_from = removed.saturating_sub(TOMBSTONES);
-    if tombstones.len() as u64 > TOMBSTONES {
+    let kept_from = removed.saturating_sub(MAX_TOMBSTONES);
+    if tombstones.len() as u64 > MAX_TOMBSTONES {
         tombstones.retain(|_, at| *at > kept_from);
     }
 }
 
-pub(super) fn open_member(state: &ClusterState, node: NodeId) -> Outcome {
+pub(super) fn check_member_active(state: &ClusterState, node: NodeId) -> Outcome {
     let member = state.members.get(&node).ok_or_else(|| not_found("member", node))?;
     match member.duty {
         Duty::Active => Ok(()),
@@ -54,12 +58,12 @@ pub(super) fn open_member(state: &ClusterState, node: NodeId) -> Outcome {
     }
 }
 
-/// Returns the volume, unless it is not there, or its content is about to change or to move away.
-pub(super) fn available(state: &ClusterState, id: VolumeId) -> Result<CustomVolume, Rejected> {
+/// Returns the custom volume, if it is ready and its content is not about to change or to move.
+pub(super) fn find_available_volume(state: &ClusterState, id: VolumeId) -> Result<CustomVolume, Rejected> {
     let volume = state.volumes.get(&id).ok_or_else(|| not_found("storage volume", id))?;
     let busy = |why: &str| Err(Rejected::Busy(format!("storage volume {} {why}", volume.name)));
     match &volume.stage {
-        Stage::Ready => match state.volume_fixed(volume) {
+        Stage::Ready => match state.volume_change_blocker(volume) {
             Some(why) => busy(why),
             None => Ok(volume.clone()),
         },

@@ -3,12 +3,12 @@
 use std::collections::BTreeSet;
 
 use super::{Outcome, exists, not_found, removal};
-use crate::change::{Change, Held};
+use crate::change::{Change, ProjectObject};
 use crate::command::MemberCommand;
 use crate::identity::Grant;
 use crate::instance::{Config, Intent};
 use crate::level::{LEVEL_9, LEVEL_10, LEVEL_11};
-use crate::member::{EVERYBODY, Group, Health, Member};
+use crate::member::{DEFAULT_GROUP, Group, Health, Member};
 use crate::{
     ClusterState, Fingerprint, GroupName, InstanceId, MemberName, NodeId, ProjectName, Rejected, Timestamp, TokenId,
     VolumeId,
@@ -25,7 +25,7 @@ impl Change for MemberCommand {
                 Ok(())
             }
             MemberCommand::Update { id, failure_domain, description, groups, config, roles } => {
-                known_groups(state, groups)?;
+                check_groups_exist(state, groups)?;
                 let member = member(state, *id)?;
                 member.failure_domain = failure_domain.clone();
                 member.description = description.clone();
@@ -37,7 +37,7 @@ impl Change for MemberCommand {
                 Ok(())
             }
             MemberCommand::Rename { id, name } => {
-                free_name(state, name)?;
+                check_name_free(state, name)?;
                 let former = std::mem::replace(&mut member(state, *id)?.name, name.clone());
                 super::renamed::member(state, former, name);
                 Ok(())
@@ -49,7 +49,7 @@ impl Change for MemberCommand {
             MemberCommand::SetHealth { id, health } => {
                 member(state, *id)?.health = *health;
                 if *health == Health::Online {
-                    super::failover::back(state, *id);
+                    super::failover::unfence(state, *id);
                 }
                 Ok(())
             }
@@ -65,8 +65,8 @@ impl Change for MemberCommand {
             }
             MemberCommand::RenameGroup { name, to } => rename_group(state, name, to),
             MemberCommand::RemoveGroup(name) => remove_group(state, name),
-            MemberCommand::Order { id, order, planned } => super::evacuation::order(state, *id, *order, planned),
-            MemberCommand::OrderDone { id, at } => super::evacuation::done(state, *id, *at),
+            MemberCommand::Order { id, order, planned } => super::evacuation::set_order(state, *id, *order, planned),
+            MemberCommand::OrderDone { id, at } => super::evacuation::complete_order(state, *id, *at),
         }
     }
 
@@ -96,37 +96,37 @@ impl Change for MemberCommand {
         }
     }
 
-    fn held(_: &ClusterState, _: &ProjectName) -> Vec<Held<Self>> {
+    fn project_objects(_: &ClusterState, _: &ProjectName) -> Vec<ProjectObject<Self>> {
         Vec::new()
     }
 
-    fn broken(state: &ClusterState, broken: &mut Vec<String>) {
+    fn check_invariants(state: &ClusterState, violations: &mut Vec<String>) {
         if state.members.is_empty() {
-            broken.push("a cluster has at least one member".into());
+            violations.push("a cluster has at least one member".into());
         }
         let mut names = BTreeSet::new();
         for (id, member) in state.members.iter() {
             if *id != member.id || id.0 == 0 || id.0 >= state.next_node {
-                broken.push(format!("member {id} has an id that the counter has not given out"));
+                violations.push(format!("member {id} has an id that the counter has not given out"));
             }
             if !names.insert(member.name.clone()) {
-                broken.push(format!("two members are called {}", member.name));
+                violations.push(format!("two members are called {}", member.name));
             }
             if let Some(group) = member.groups.iter().find(|g| !state.groups.contains_key(*g)) {
-                broken.push(format!("member {} is in group {group}, which does not exist", member.name));
+                violations.push(format!("member {} is in group {group}, which does not exist", member.name));
             }
         }
     }
 }
 
 impl ClusterState {
-    /// Refuses to remove a member by force before others could take over its instances. Apply checks this from feature
-    /// level 10.
-    ///
-    /// # Errors
-    /// Names an instance whose standby copy would be deleted with it, or whose shared volume would be forgotten.
+    /// Refuses to remove a member by force before other members could take over its instances. The error names an
+    /// instance whose standby copy would be deleted, or whose shared volume would be forgotten. Apply checks this from
+    /// feature level 10.
     pub fn check_forced_removal(&self, id: NodeId) -> Result<(), Rejected> {
-        let shared = self.living_on(id).find(|instance| instance.made() && self.is_shared_volume(instance.id));
+        let shared = self
+            .undeleted_instances_on(id)
+            .find(|instance| instance.has_root_volume() && self.is_shared_volume(instance.id));
         if let Some((instance, Member { name, .. })) = shared.zip(self.members.get(&id)) {
             return Err(Rejected::Taken(format!(
                 "instance {} is in a shared pool, and would be forgotten: once {name} is off and shown as offline, run \
@@ -134,7 +134,7 @@ impl ClusterState {
                 instance.name
             )));
         }
-        let copied = self.living_on(id).find(|instance| self.standbys.contains_key(&instance.id));
+        let copied = self.undeleted_instances_on(id).find(|instance| self.standbys.contains_key(&instance.id));
         match copied.zip(self.members.get(&id)) {
             Some((instance, Member { name, .. })) if !self.failover.fenced.contains_key(&id) => {
                 Err(Rejected::Taken(format!(
@@ -152,11 +152,11 @@ fn member(state: &mut ClusterState, id: NodeId) -> Result<&mut Member, Rejected>
     state.members.get_mut(&id).ok_or_else(|| not_found("member", id))
 }
 
-fn free_name(state: &ClusterState, name: &MemberName) -> Outcome {
+fn check_name_free(state: &ClusterState, name: &MemberName) -> Outcome {
     if state.members.values().any(|m| m.name == *name) { Err(exists("member", name)) } else { Ok(()) }
 }
 
-fn known_groups(state: &ClusterState, groups: &BTreeSet<GroupName>) -> Outcome {
+fn check_groups_exist(state: &ClusterState, groups: &BTreeSet<GroupName>) -> Outcome {
     match groups.iter().find(|g| !state.groups.contains_key(*g)) {
         Some(missing) => Err(not_found("cluster group", missing)),
         None => Ok(()),
@@ -170,7 +170,7 @@ fn join(
     member: &Member,
     at: Timestamp,
 ) -> Outcome {
-    let held = super::identity::redeemable(state, token, secret_hash, at)?;
+    let held = super::identity::find_valid_token(state, token, secret_hash, at)?;
     match &held.grant {
         Grant::Join(name) if *name == member.name => {}
         Grant::Join(name) => return Err(Rejected::Token(format!("it was made for a member named {name}"))),
@@ -184,25 +184,25 @@ fn join(
         return Err(Rejected::FeatureLevel { needs: state.feature_level, at: member.announced.feature_level });
     }
     // A joiner that died before it learned that it was admitted: the next joiner with the same name replaces it.
-    let ghost = state.members.values().find(|m| m.name == member.name && m.awaited).map(|m| m.id);
-    if ghost.is_none() {
-        free_name(state, &member.name)?;
+    let abandoned_joiner = state.members.values().find(|m| m.name == member.name && m.awaited).map(|m| m.id);
+    if abandoned_joiner.is_none() {
+        check_name_free(state, &member.name)?;
     }
-    known_groups(state, &member.groups)?;
-    if let Some(taken) = state.members.values().filter(|m| Some(m.id) != ghost).find(|m| {
+    check_groups_exist(state, &member.groups)?;
+    if let Some(taken) = state.members.values().filter(|m| Some(m.id) != abandoned_joiner).find(|m| {
         m.announced.api_address == member.announced.api_address
             || m.announced.cluster_address == member.announced.cluster_address
     }) {
         return Err(Rejected::Busy(format!("member {} already has that address", taken.name)));
     }
-    if let Some(ghost) = ghost {
-        remove(state, ghost, true)?;
+    if let Some(abandoned_joiner) = abandoned_joiner {
+        remove(state, abandoned_joiner, true)?;
     }
     state.tokens.remove(&token);
     state.next_node += 1;
     let mut member = member.clone();
     if state.feature_level >= LEVEL_11 && member.groups.is_empty() {
-        member.groups.extend(state.groups.keys().find(|name| name.as_str() == EVERYBODY).cloned());
+        member.groups.extend(state.groups.keys().find(|name| name.as_str() == DEFAULT_GROUP).cloned());
     }
     state.members.insert(member.id, member);
     Ok(())
@@ -233,7 +233,7 @@ fn remove(state: &mut ClusterState, id: NodeId, force: bool) -> Outcome {
         )));
     }
     if !force && state.feature_level >= LEVEL_9 {
-        super::image::held_elsewhere(state, id)?;
+        super::image::check_no_only_copy(state, id)?;
     }
     let kept = held.iter().filter(|i| i.run.intent != Intent::Deleted).map(|i| VolumeId::from(i.id));
     let kept: Vec<VolumeId> = kept.chain(volumes.iter().filter(|v| v.holds_name()).map(|v| v.id)).collect();
@@ -243,16 +243,16 @@ fn remove(state: &mut ClusterState, id: NodeId, force: bool) -> Outcome {
     for volume in volumes {
         super::volume::remove(state, volume.id);
     }
-    // Any member can hold them, and the leader hands them on if this one is offline.
-    let heir = state.members.keys().copied().find(|other| *other != id);
-    for (volume, heir) in shared.iter().filter_map(|volume| Some((volume, heir?))) {
-        super::volume::shared::change_holder(state, volume, heir);
+    // Any member can hold shared volumes. If the one chosen here is offline, the leader reassigns them.
+    let new_holder = state.members.keys().copied().find(|other| *other != id);
+    for (volume, new_holder) in shared.iter().filter_map(|volume| Some((volume, new_holder?))) {
+        super::volume::shared::change_holder(state, volume, new_holder);
     }
-    lose(state, kept);
+    record_lost_volumes(state, kept);
     super::relocate::abort_all(state, id, "the member that it was on its way to was removed");
-    super::standby::end_all(state, id);
-    super::leftover::end_all(state, id);
-    super::failover::back(state, id);
+    super::standby::remove_copies_on(state, id);
+    super::leftover::forget_member(state, id);
+    super::failover::unfence(state, id);
     let images: Vec<_> = state.images.values().filter(|i| i.holders.contains(&id)).cloned().collect();
     for mut image in images {
         image.holders.remove(&id);
@@ -272,9 +272,10 @@ fn remove(state: &mut ClusterState, id: NodeId, force: bool) -> Outcome {
     Ok(())
 }
 
-/// Remembers volumes that nobody has deleted, as long as their tombstones.
-fn lose(state: &mut ClusterState, volumes: Vec<VolumeId>) {
-    // Members of earlier releases do not know them, and all members must have the same state.
+/// Records volumes that were lost with their member, so that they can be recovered. The records expire with the
+/// tombstones of the volumes.
+fn record_lost_volumes(state: &mut ClusterState, volumes: Vec<VolumeId>) {
+    // Members of earlier releases do not record lost volumes, and all members must have the same state.
     if state.feature_level < LEVEL_9 {
         return;
     }
@@ -300,7 +301,7 @@ fn update_group(
     config: Option<&Config>,
     members: Option<&BTreeSet<MemberName>>,
 ) -> Outcome {
-    let is_first_change = state.feature_level >= LEVEL_11 && state.means_everybody(name.as_str());
+    let is_first_change = state.feature_level >= LEVEL_11 && state.is_implicit_default_group(name.as_str());
     let config = match state.groups.get(name) {
         Some(present) => config.unwrap_or(&present.config).clone(),
         None if is_first_change => config.cloned().unwrap_or_default(),

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
 use super::{Outcome, address, exists, expect_generation, listen, not_found, spec};
-use crate::change::{Change, Held, Scope, Section};
+use crate::change::{Change, ProjectObject, Scope, Section};
 use crate::command::{Allocation, NetworkCommand};
 use crate::level::{LEVEL_9, LEVEL_10, LEVEL_11};
 use crate::network::check::{self, values};
@@ -36,8 +36,8 @@ impl Change for NetworkCommand {
                 let Some(network) = state.networks.get(name).cloned() else {
                     return Err(not_found("network", &name.name));
                 };
-                unused(state, name)?;
-                let fresh = name.beside(to.clone());
+                check_unused(state, name)?;
+                let fresh = name.in_same_project(to.clone());
                 if state.networks.contains_key(&fresh) {
                     return Err(exists("network", to));
                 }
@@ -56,7 +56,7 @@ impl Change for NetworkCommand {
                 if !state.networks.contains_key(name) {
                     return Err(not_found("network", &name.name));
                 }
-                unused(state, name)?;
+                check_unused(state, name)?;
                 state.networks.remove(name);
                 address::span::renumber(state, name, &[])
             }
@@ -136,40 +136,40 @@ impl Change for NetworkCommand {
         }
     }
 
-    fn held(state: &ClusterState, project: &ProjectName) -> Vec<Held<Self>> {
-        let held = |id: &NetworkKey| Held {
+    fn project_objects(state: &ClusterState, project: &ProjectName) -> Vec<ProjectObject<Self>> {
+        let to_object = |id: &NetworkKey| ProjectObject {
             section: Section::Networks,
             what: "network",
             collection: "networks",
             name: id.name.to_string(),
             removal: Some(NetworkCommand::Remove(id.clone())),
         };
-        state.networks.keys().filter(|id| id.project == *project).map(held).collect()
+        state.networks.keys().filter(|id| id.project == *project).map(to_object).collect()
     }
 
-    fn broken(state: &ClusterState, broken: &mut Vec<String>) {
+    fn check_invariants(state: &ClusterState, violations: &mut Vec<String>) {
         let mut numbers = BTreeSet::new();
         for (id, network) in state.networks.iter() {
             let name = &network.name;
             if *id != network.id() {
-                broken.push(format!("network {name} is kept under another name"));
+                violations.push(format!("network {name} is kept under another name"));
             }
             if network.number > state.networks_numbered || (network.number > 0 && !numbers.insert(network.number)) {
-                broken.push(format!("network {name} has a number that was not given out, or twice"));
+                violations.push(format!("network {name} has a number that was not given out, or twice"));
             }
             if let Err(why) = check::network(state, network) {
-                broken.push(format!("network {name} may not be as it is: {why}"));
+                violations.push(format!("network {name} may not be as it is: {why}"));
             }
             let router = [network.router.ipv4.map(IpAddr::V4), network.router.ipv6.map(IpAddr::V6)];
             let uplink = network.uplink().and_then(|u| state.networks.get(&u));
             for ip in router.into_iter().flatten() {
                 let free = uplink.map(|uplink| check::free_on_uplink(state, uplink, network, ip));
                 if !matches!(free, Some(Ok(()))) {
-                    broken.push(format!("the router of network {name} has {ip}, which is not its own"));
+                    violations.push(format!("the router of network {name} has {ip}, which is not its own"));
                 }
             }
         }
-        address::broken(state, broken);
+        address::check_invariants(state, violations);
     }
 }
 
@@ -197,7 +197,7 @@ fn add(state: &mut ClusterState, network: &Network) -> Outcome {
     let mut after = state.clone();
     after.networks_numbered = number;
     after.networks.insert(id.clone(), fresh);
-    // Interfaces may have named it as a bridge of the host already.
+    // Interfaces may already refer to this name, as an unmanaged bridge of the host.
     address::span::renumber(&mut after, &id, &[])?;
     *state = after;
     Ok(())
@@ -230,16 +230,16 @@ fn update(state: &mut ClusterState, mut changed: Network, leased: &[Allocation])
         changed.router = RouterAddress::default();
     }
     let mut after = state.clone();
-    // The number identifies its tunnels, and bridges of the first release have none.
+    // The number identifies the tunnels of a spanning bridge. Bridges created at feature level 1 have no number.
     if changed.spans() && changed.number == 0 {
         after.networks_numbered += 1;
         changed.number = after.networks_numbered;
     }
     after.networks.insert(id.clone(), changed.clone());
     match changed.kind {
-        NetworkKind::Ovn => spec::resettle(&mut after, &changed)?,
+        NetworkKind::Ovn => spec::update_addresses_on_network(&mut after, &changed)?,
         NetworkKind::Bridge | NetworkKind::Physical => {
-            still_leads_out(&after, &changed)?;
+            check_uplink_users(&after, &changed)?;
             let assigned = state.networks.get(&id).is_some_and(Network::assigns_ipv4);
             if assigned && !changed.assigns_ipv4() && changed.subnet4().is_some() {
                 address::span::check_filters(&after, &changed)?;
@@ -252,7 +252,7 @@ fn update(state: &mut ClusterState, mut changed: Network, leased: &[Allocation])
 }
 
 /// Checks that a changed uplink still provides what the networks on it use.
-fn still_leads_out(after: &ClusterState, uplink: &Network) -> Outcome {
+fn check_uplink_users(after: &ClusterState, uplink: &Network) -> Outcome {
     for network in after.networks.values().filter(|n| n.uplink() == Some(uplink.id())) {
         let refused = |why: String| {
             Rejected::Busy(format!("network {} is used by {}: {why}", uplink.name, network.shown_to(uplink)))
@@ -268,7 +268,7 @@ fn still_leads_out(after: &ClusterState, uplink: &Network) -> Outcome {
     Ok(())
 }
 
-fn unused(state: &ClusterState, id: &NetworkKey) -> Outcome {
+fn check_unused(state: &ClusterState, id: &NetworkKey) -> Outcome {
     let Some(network) = state.networks.get(id) else { return Err(not_found("network", &id.name)) };
     let name = &network.name;
     for other in state.networks.values().filter(|n| !n.is(network)) {
@@ -277,7 +277,7 @@ fn unused(state: &ClusterState, id: &NetworkKey) -> Outcome {
             return Err(Rejected::Busy(why));
         }
     }
-    if let Some(user) = state.acls_about(id, None).first() {
+    if let Some(user) = state.acls_naming_peer(id, None).first() {
         return Err(Rejected::Busy(format!("a peering of network {name} is used by {user}")));
     }
     match state.network_users(id).into_iter().next() {

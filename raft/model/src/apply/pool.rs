@@ -1,7 +1,7 @@
 //! Storage pools.
 
 use super::{Outcome, exists, expect_generation, not_found};
-use crate::change::{Change, Held};
+use crate::change::{Change, ProjectObject};
 use crate::command::PoolCommand;
 use crate::pool::Pool;
 use crate::{ClusterState, Generation, PoolName, ProjectName, Rejected};
@@ -14,8 +14,8 @@ impl Change for PoolCommand {
                     return Err(exists("storage pool", &pool.name));
                 }
                 let mut named = pool.member_config.keys().chain(pool.status.keys());
-                if let Some(stranger) = named.find(|node| !state.members.contains_key(*node)) {
-                    return Err(not_found("member", stranger));
+                if let Some(unknown_member) = named.find(|node| !state.members.contains_key(*node)) {
+                    return Err(not_found("member", unknown_member));
                 }
                 state.pools.insert(pool.name.clone(), Pool { generation: Generation(1), ..pool.clone() });
                 Ok(())
@@ -46,7 +46,7 @@ impl Change for PoolCommand {
             }
             PoolCommand::Remove(name) => {
                 pool(state, name)?;
-                // Until it is removed there, a volume that is being deleted needs its pool.
+                // A volume that is being deleted needs its pool until the owner has removed it.
                 let volume = state.volumes.values().find(|volume| volume.pool == *name);
                 let deleted = volume.map(|volume| {
                     format!("storage volume {} in storage pool {name} is still being deleted", volume.name)
@@ -71,14 +71,14 @@ impl Change for PoolCommand {
         }
     }
 
-    fn held(_: &ClusterState, _: &ProjectName) -> Vec<Held<Self>> {
+    fn project_objects(_: &ClusterState, _: &ProjectName) -> Vec<ProjectObject<Self>> {
         Vec::new()
     }
 
-    fn broken(state: &ClusterState, broken: &mut Vec<String>) {
+    fn check_invariants(state: &ClusterState, violations: &mut Vec<String>) {
         for pool in state.pools.values() {
             if pool.status.keys().any(|node| !state.members.contains_key(node)) {
-                broken.push(format!("pool {} has a status from a stranger", pool.name));
+                violations.push(format!("pool {} has a status from a stranger", pool.name));
             }
         }
     }

@@ -2,9 +2,9 @@
 
 use std::collections::BTreeMap;
 
-use super::spec::{broken_devices, check_devices, check_spec, forget_interfaces};
+use super::spec::{check_device_invariants, check_devices, check_spec, forget_interfaces};
 use super::{Outcome, exists, expect_generation, invalid, not_found};
-use crate::change::{Change, Held, Scope, Section};
+use crate::change::{Change, ProjectObject, Scope, Section};
 use crate::command::ProfileCommand;
 use crate::instance::Devices;
 use crate::keys::disk;
@@ -72,34 +72,34 @@ impl Change for ProfileCommand {
         }
     }
 
-    fn held(state: &ClusterState, project: &ProjectName) -> Vec<Held<Self>> {
+    fn project_objects(state: &ClusterState, project: &ProjectName) -> Vec<ProjectObject<Self>> {
         let removal = |name: &ProfileName| ProfileCommand::Remove { project: project.clone(), name: name.clone() };
-        let held = |profile: &Profile| Held {
+        let to_object = |profile: &Profile| ProjectObject {
             section: Section::Profiles,
             what: "profile",
             collection: "profiles",
             name: profile.name.to_string(),
             removal: (profile.name != ProfileName::default_profile()).then(|| removal(&profile.name)),
         };
-        state.profiles.values().filter(|profile| profile.project == *project).map(held).collect()
+        state.profiles.values().filter(|profile| profile.project == *project).map(to_object).collect()
     }
 
-    fn broken(state: &ClusterState, broken: &mut Vec<String>) {
+    fn check_invariants(state: &ClusterState, violations: &mut Vec<String>) {
         for profile in state.profiles.values() {
             let Profile { name, project, devices, .. } = profile;
             if !state.projects.contains_key(project) {
-                broken.push(format!("profile {name} is in a project that does not exist"));
+                violations.push(format!("profile {name} is in a project that does not exist"));
             } else if state.profile_project(project) != *project {
-                broken.push(format!("profile {name} is in a project that has none of its own"));
+                violations.push(format!("profile {name} is in a project that has none of its own"));
             }
-            broken_devices(state, &format!("profile {name}"), project, devices, broken);
+            check_device_invariants(state, &format!("profile {name}"), project, devices, violations);
         }
     }
 }
 
 /// Stores `changed`, if all instances that use the profile remain valid: it may provide their root disk.
 fn update(state: &mut ClusterState, key: (ProjectName, ProfileName), changed: Profile) -> Outcome {
-    let present = state.profiles.get(&key).map(|held| held.devices.clone()).unwrap_or_default();
+    let present = state.profiles.get(&key).map(|existing| existing.devices.clone()).unwrap_or_default();
     let mut after = state.clone();
     after.profiles.insert(key.clone(), changed.clone());
     let (project, name) = &key;
@@ -115,11 +115,11 @@ fn update(state: &mut ClusterState, key: (ProjectName, ProfileName), changed: Pr
                 held_device::check_user(state, &after, &user)?;
             }
             check_spec(&after, &user.project, &user.spec)?;
-            super::volume::usable(&after, &user, user.may_run())?;
-            super::volume::attached_move::unchanged(state, &after, &user)?;
-            state.keeps_root(&user, &after, &user.project, &user.spec)?;
+            super::volume::check_usable(&after, &user, user.may_run())?;
+            super::volume::attached_move::check_disks_unchanged(state, &after, &user)?;
+            state.check_root_not_shrunk(&user, &after, &user.project, &user.spec)?;
             fixed::check(state, &after, &user)?;
-            super::address::settle(&mut after, &user)?;
+            super::address::update_for_instance(&mut after, &user)?;
             if after.root_pool(&user.project, &user.spec) != state.root_pool(&user.project, &user.spec) {
                 let why = format!("would change the pool of the root disk of instance {}", user.name);
                 return Err(invalid("devices", why));
@@ -135,8 +135,8 @@ fn update(state: &mut ClusterState, key: (ProjectName, ProfileName), changed: Pr
     Ok(())
 }
 
-/// Checks what earlier releases did not, except for values that are already `present`: fixed addresses fit their
-/// networks, and no two disks have the same path.
+/// Checks that fixed addresses fit their networks, and that no two disks have the same path. Values that are already
+/// `present` are exempt, because earlier releases did not check them.
 fn check_changed(state: &ClusterState, profile: &Profile, present: &Devices) -> Outcome {
     fixed::check_profile(state, profile, present)?;
     if state.feature_level < LEVEL_9 {

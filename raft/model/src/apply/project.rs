@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use super::spec::check_devices;
 use super::{Outcome, exists, expect_generation, limits, not_found};
-use crate::change::{Change, Held, Scope, Section};
+use crate::change::{Change, ProjectObject, Scope, Section};
 use crate::command::ProjectCommand;
 use crate::device::Rates;
 use crate::identity::Grant;
@@ -22,9 +22,9 @@ impl Change for ProjectCommand {
             ProjectCommand::Update { name, expect, description, config } => {
                 let found = state.projects.get(name).ok_or_else(|| not_found("project", name))?;
                 expect_generation("project", *expect, found.generation)?;
-                super::zone::stay(state, name, config)?;
-                super::image::stay(state, name, config)?;
-                super::volume::stay(state, name, config)?;
+                super::zone::check_feature_change(state, name, config)?;
+                super::image::check_feature_change(state, name, config)?;
+                super::volume::check_feature_change(state, name, config)?;
                 let mut changed = Project {
                     description: description.clone(),
                     config: config.clone(),
@@ -32,9 +32,9 @@ impl Change for ProjectCommand {
                     ..found.clone()
                 };
                 changed.over_traffic = found.over_traffic.filter(|crossing| crossing.applies_to(&changed));
-                let elsewhere = own::has(name, config) != own::has(name, &found.config);
-                let otherwise = profile::has(name, config) != profile::has(name, &found.config);
-                update(state, changed, elsewhere, otherwise)
+                let networks_change = own::has(name, config) != own::has(name, &found.config);
+                let profiles_change = profile::has(name, config) != profile::has(name, &found.config);
+                update(state, changed, networks_change, profiles_change)
             }
             ProjectCommand::SetTraffic { name, expect, crossing } => {
                 let found = state.projects.get(name).ok_or_else(|| not_found("project", name))?;
@@ -42,20 +42,20 @@ impl Change for ProjectCommand {
                 if crossing.is_some_and(|crossing| !crossing.applies_to(found)) {
                     return Err(Rejected::Stale(format!("project {name} is within its traffic limit")));
                 }
-                // The generation stays: it counts the edits of users.
+                // The generation is unchanged, because it only counts edits by users.
                 let changed = Project { over_traffic: *crossing, ..found.clone() };
                 update(state, changed, false, false)
             }
             ProjectCommand::Rename { name, to } => rename(state, name, to),
             ProjectCommand::Remove(name) => {
-                empty(state, name)?;
+                check_empty(state, name)?;
                 if state.images_of(name).next().is_some() {
                     return Err(Rejected::Busy(NOT_EMPTY.into()));
                 }
                 state.profiles.retain(|(project, _), _| project != name);
                 state.projects.remove(name);
                 super::image::change_tenant(state, name, None);
-                regrant(state, name, None);
+                update_grants(state, name, None);
                 Ok(())
             }
         }
@@ -101,13 +101,13 @@ impl Change for ProjectCommand {
         }
     }
 
-    fn held(_: &ClusterState, _: &ProjectName) -> Vec<Held<Self>> {
+    fn project_objects(_: &ClusterState, _: &ProjectName) -> Vec<ProjectObject<Self>> {
         Vec::new()
     }
 
-    fn broken(state: &ClusterState, broken: &mut Vec<String>) {
+    fn check_invariants(state: &ClusterState, violations: &mut Vec<String>) {
         let check = |name: &ProjectName| limits::check(state, state, &Scope::One(name.clone())).err();
-        broken.extend(state.projects.keys().filter_map(check).map(|error| error.to_string()));
+        violations.extend(state.projects.keys().filter_map(check).map(|error| error.to_string()));
     }
 }
 
@@ -137,23 +137,23 @@ fn add_default_profile(state: &mut ClusterState, project: &ProjectName) {
     state.profiles.insert((project.clone(), name), profile);
 }
 
-/// Stores `changed`, if the contents of the project are valid under the new configuration. `elsewhere` says that the
-/// project switches to other networks, `otherwise` that it switches to other profiles.
-fn update(state: &mut ClusterState, changed: Project, elsewhere: bool, otherwise: bool) -> Outcome {
+/// Stores `changed`, if the contents of the project are valid under the new configuration. The flags say whether the
+/// project switches between its own networks or profiles and those of the default project.
+fn update(state: &mut ClusterState, changed: Project, networks_change: bool, profiles_change: bool) -> Outcome {
     let name = &changed.name;
-    if elsewhere {
-        shares_nothing(state, name)?;
+    if networks_change {
+        check_no_network_users(state, name)?;
     }
     let mut after = state.clone();
     after.projects.insert(name.clone(), changed.clone());
-    if otherwise {
+    if profiles_change {
         switch_profiles(&mut after, name)?;
     }
     for network in after.networks.values().filter(|network| network.project == *name && !name.is_default()) {
         let refused = |why: Rejected| Rejected::Busy(format!("the project has network {}: {why}", network.name));
         check::network(&after, network).map_err(refused)?;
     }
-    for profile in after.profiles.values().filter(|profile| elsewhere && profile.project == *name) {
+    for profile in after.profiles.values().filter(|profile| networks_change && profile.project == *name) {
         let refused = |why: Rejected| {
             Rejected::Busy(format!("{} cannot be changed for profile {}: {why}", own::FEATURE, profile.name))
         };
@@ -173,7 +173,7 @@ fn update(state: &mut ClusterState, changed: Project, elsewhere: bool, otherwise
 /// Gives a project its own profiles, or removes them. Refused if that would lose a profile or change an instance.
 fn switch_profiles(state: &mut ClusterState, name: &ProjectName) -> Outcome {
     let instance = state.instances.values().find(|i| i.project == *name).map(|i| format!("instance {}", i.name));
-    if let Some(holder) = instance.or_else(|| profiled(state, name)) {
+    if let Some(holder) = instance.or_else(|| describe_own_profile(state, name)) {
         return Err(Rejected::Busy(format!("{} cannot be changed: the project has {holder}", profile::FEATURE)));
     }
     if state.profile_project(name) == *name {
@@ -185,7 +185,7 @@ fn switch_profiles(state: &mut ClusterState, name: &ProjectName) -> Outcome {
 }
 
 /// Describes a profile of the project, if it has one besides an empty default profile.
-fn profiled(state: &ClusterState, name: &ProjectName) -> Option<String> {
+fn describe_own_profile(state: &ClusterState, name: &ProjectName) -> Option<String> {
     let mut own = state.profiles.values().filter(|profile| profile.project == *name);
     own.find_map(|p| match p.name == ProfileName::default_profile() {
         true if p.config.is_empty() && p.devices.is_empty() => None,
@@ -195,12 +195,12 @@ fn profiled(state: &ClusterState, name: &ProjectName) -> Option<String> {
 }
 
 /// Refuses to change which project's networks a project uses while it has anything that could be on a network.
-fn shares_nothing(state: &ClusterState, name: &ProjectName) -> Outcome {
-    let held = state.held_by(name);
-    match held.iter().find(|held| matches!(held.section, Section::Instances | Section::Networks)) {
-        Some(held) => {
-            let what = held.what;
-            let name = &held.name;
+fn check_no_network_users(state: &ClusterState, name: &ProjectName) -> Outcome {
+    let objects = state.objects_in_project(name);
+    match objects.iter().find(|object| matches!(object.section, Section::Instances | Section::Networks)) {
+        Some(object) => {
+            let what = object.what;
+            let name = &object.name;
             Err(Rejected::Busy(format!("{} cannot be changed: the project has {what} {name}", own::FEATURE)))
         }
         None => Ok(()),
@@ -212,23 +212,23 @@ const NOT_EMPTY: &str = "only empty projects can be renamed or removed";
 
 /// Checks that a project may be renamed: it must not be the default one, and must contain nothing but its default
 /// profile and images. Images may stay because hosts do not identify them by project.
-fn empty(state: &ClusterState, name: &ProjectName) -> Outcome {
+fn check_empty(state: &ClusterState, name: &ProjectName) -> Outcome {
     if *name == ProjectName::default_project() {
         return Err(Rejected::Busy("the default project cannot be renamed or deleted".into()));
     }
     if !state.projects.contains_key(name) {
         return Err(not_found("project", name));
     }
-    let stays = |held: &Held<Command>| match held.section {
+    let stays = |object: &ProjectObject<Command>| match object.section {
         Section::Instances | Section::Zones | Section::Networks | Section::Volumes => true,
-        Section::Profiles => held.name != ProfileName::default_profile().as_str(),
+        Section::Profiles => object.name != ProfileName::default_profile().as_str(),
         Section::Images => false,
     };
-    if state.held_by(name).iter().any(stays) { Err(Rejected::Busy(NOT_EMPTY.into())) } else { Ok(()) }
+    if state.objects_in_project(name).iter().any(stays) { Err(Rejected::Busy(NOT_EMPTY.into())) } else { Ok(()) }
 }
 
 fn rename(state: &mut ClusterState, name: &ProjectName, to: &ProjectName) -> Outcome {
-    empty(state, name)?;
+    check_empty(state, name)?;
     if state.projects.contains_key(to) {
         return Err(exists("project", to));
     }
@@ -240,15 +240,15 @@ fn rename(state: &mut ClusterState, name: &ProjectName, to: &ProjectName) -> Out
     }
     state.projects.remove(name);
     state.projects.insert(to.clone(), Project { name: to.clone(), ..project });
-    super::image::follow(state, name, to);
+    super::image::rename_project(state, name, to);
     super::image::change_tenant(state, name, Some(to));
-    regrant(state, name, Some(to));
+    update_grants(state, name, Some(to));
     Ok(())
 }
 
 /// Updates access rights after a project was renamed, or revokes them after it was removed: a later project that
 /// happens to have the old name is a different one.
-fn regrant(state: &mut ClusterState, name: &ProjectName, to: Option<&ProjectName>) {
+fn update_grants(state: &mut ClusterState, name: &ProjectName, to: Option<&ProjectName>) {
     state.access.replace_project(name, to);
     crate::restriction::confinement::replace_project(state, name, to);
     let moved = |projects: &BTreeSet<ProjectName>| {

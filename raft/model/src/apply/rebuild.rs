@@ -10,8 +10,8 @@
 //! stays stopped and reports the reason; the next start or rebuild retries. Below feature level 9 that happens whenever
 //! a rebuild fails.
 
-use super::create::incoming;
-use super::lookup::{alive, find, owned};
+use super::create::snapshots_to_copy;
+use super::lookup::{find, find_active, find_at_epoch};
 use super::spec::{check_spec, keep_volatile};
 use super::{Outcome, evacuation_mark, expect_generation, invalid, snapshot_stage};
 use crate::evacuation::Evacuation;
@@ -21,42 +21,43 @@ use crate::snapshot::Stage;
 use crate::{ClusterState, Epoch, Generation, InstanceId, Rejected, Timestamp, keys};
 
 /// Key that records the base image. It is dropped along with that image.
-const BASE: &str = keys::instance::VOLATILE_BASE_IMAGE.name();
+const BASE_IMAGE_KEY: &str = keys::instance::VOLATILE_BASE_IMAGE.name();
 
 /// Starts the rebuild that the user requested.
 pub(super) fn begin(
     state: &mut ClusterState,
     id: InstanceId,
     spec: &Spec,
-    (snapshots_too, at): (bool, Timestamp),
+    snapshots_too: bool,
+    at: Timestamp,
     expect: Option<Generation>,
 ) -> Outcome {
-    let found = alive(state, id)?;
+    let found = find_active(state, id)?;
     expect_generation("instance", expect, found.generation)?;
     let Placement::On { node, epoch } = found.placement else {
         return Err(Rejected::Busy(format!("instance {} has no home yet", found.name)));
     };
-    at_rest(state, &found)?;
+    check_idle(state, &found)?;
     if !snapshots_too && state.snapshots_of(id).next().is_some() {
         return Err(Rejected::Busy(format!("instance {} has snapshots, which would be lost: delete them", found.name)));
     }
-    let planned = planned(state, &found, spec)?;
-    let incoming = incoming(state, &planned)?;
-    super::address::settle(state, &planned)?;
+    let planned = instance_after_rebuild(state, &found, spec)?;
+    let incoming = snapshots_to_copy(state, &planned)?;
+    super::address::update_for_instance(state, &planned)?;
     let former_root = former_root(state, &found, epoch);
     snapshot_stage::advance(state, id.into(), |_, stage| match stage {
         _ if former_root.is_none() => None,
         Stage::Ready => Some(Stage::Former),
-        // Its owner removes it from whichever root file system the instance then has.
+        // The owner deletes the snapshot from whichever root file system the instance has after the rebuild.
         Stage::Deleting | Stage::Former => Some(stage),
         Stage::Pending | Stage::Failed { .. } | Stage::Receiving => None,
     });
-    super::backup::end(state, id.into());
-    // Left by a copy that failed.
+    super::backup::delete_all(state, id.into());
+    // A failed copy may have left an entry.
     state.copies.remove(&id);
     super::copy::begin(state, &planned, incoming);
     if let Origin::Image(fingerprint) = &planned.spec.origin {
-        super::image::used(state, &planned.project, fingerprint, at);
+        super::image::record_use(state, &planned.project, fingerprint, at);
     }
     let target_epoch = found.latest_epoch().next();
     let mut instance = find(state, id)?;
@@ -71,13 +72,13 @@ pub(super) fn begin(
     instance.run.intent = Intent::Stopped;
     instance.run.request += 1;
     drop(instance);
-    evacuation_mark::remark(state, id)
+    evacuation_mark::update_mark(state, id)
 }
 
-/// Returns the root file system that stays until the new one is complete: the present one, or that which an earlier
-/// rebuild was to replace. Members of earlier releases keep none.
+/// Returns the root file system to keep until the new one is complete: the current one, or the one that an unfinished
+/// earlier rebuild was going to replace. Below feature level 9, none is kept.
 fn former_root(state: &ClusterState, found: &Instance, epoch: Epoch) -> Option<Box<FormerRoot>> {
-    match found.made() {
+    match found.has_root_volume() {
         _ if state.feature_level < LEVEL_9 => None,
         true => Some(Box::new(FormerRoot::of(&found.spec, found.pending.kept_root.unwrap_or(epoch)))),
         false => found.pending.former_root.clone(),
@@ -86,7 +87,7 @@ fn former_root(state: &ClusterState, found: &Instance, epoch: Epoch) -> Option<B
 
 /// Ends a rebuild that failed: the instance keeps its old root file system, with the snapshots.
 pub(super) fn abort(state: &mut ClusterState, id: InstanceId, report: &Report) -> Outcome {
-    let mut instance = owned(state, id, report.epoch)?;
+    let mut instance = find_at_epoch(state, id, report.epoch)?;
     if report.request > instance.run.request {
         return Err(Rejected::Stale(format!("request {} was never made", report.request)));
     }
@@ -98,8 +99,8 @@ pub(super) fn abort(state: &mut ClusterState, id: InstanceId, report: &Report) -
     former.describe(&mut instance.spec);
     let generation = instance.generation.next();
     instance.generation = generation;
-    // An earlier attempt may have been reported.
-    let (request, at) = instance.current_report().map_or((0, report.at), |held| (held.request, held.at));
+    // An earlier attempt may have been reported, and the request number and the time must not decrease.
+    let (request, at) = instance.current_report().map_or((0, report.at), |existing| (existing.request, existing.at));
     let request = request.max(report.request);
     let at = at.max(report.at);
     instance.report = Some(Report { generation, phase: Phase::Stopped, made: true, request, at, ..report.clone() });
@@ -110,18 +111,18 @@ pub(super) fn abort(state: &mut ClusterState, id: InstanceId, report: &Report) -
 }
 
 /// Removes the snapshots of a root file system that was replaced.
-pub(super) fn part_with_former(state: &mut ClusterState, id: InstanceId) {
+pub(super) fn remove_former_snapshots(state: &mut ClusterState, id: InstanceId) {
     snapshot_stage::advance(state, id.into(), |_, stage| (stage != Stage::Former).then_some(stage));
 }
 
 /// Checks that the instance is stopped and has no other work pending. If its root file system could not be created,
 /// another origin may be tried.
-pub(super) fn at_rest(state: &ClusterState, found: &Instance) -> Outcome {
+pub(super) fn check_idle(state: &ClusterState, found: &Instance) -> Outcome {
     let busy = |why: &str| Err(Rejected::Busy(format!("instance {} {why}", found.name)));
     if !found.settled() || !matches!(found.phase(), Some(Phase::Stopped | Phase::Failed)) {
         return busy("must be stopped for its root file system to be made again");
     }
-    if let Some(work) = found.content_work() {
+    if let Some(work) = found.content_job_description() {
         return busy(work);
     }
     if found.pending.evacuation.as_ref().is_some_and(Evacuation::under_way) {
@@ -130,11 +131,11 @@ pub(super) fn at_rest(state: &ClusterState, found: &Instance) -> Outcome {
     if state.snapshots_of(found.id).any(|s| s.stage == Stage::Pending) {
         return busy("is having a snapshot taken");
     }
-    super::copy_source::not_a_source(state, found.id, None)
+    super::copy_source::check_not_being_copied(state, found.id, None)
 }
 
 /// Returns the instance as it will be after the rebuild. Its kind and pool stay the same.
-fn planned(state: &ClusterState, found: &Instance, spec: &Spec) -> Result<Instance, Rejected> {
+fn instance_after_rebuild(state: &ClusterState, found: &Instance, spec: &Spec) -> Result<Instance, Rejected> {
     if spec.kind != found.spec.kind {
         return Err(invalid("type", format!("instance {} is a {}", found.name, found.spec.kind.as_str())));
     }
@@ -149,10 +150,10 @@ fn planned(state: &ClusterState, found: &Instance, spec: &Spec) -> Result<Instan
         return Err(invalid("devices", "the root disk's pool cannot be changed: move the instance"));
     }
     let mut kept = keep_volatile(&found.spec, spec);
-    if !spec.config.contains_key(BASE) {
-        kept.config.remove(BASE);
+    if !spec.config.contains_key(BASE_IMAGE_KEY) {
+        kept.config.remove(BASE_IMAGE_KEY);
     }
     let planned = Instance { spec: kept, ..found.clone() };
-    super::volume::usable(state, &planned, false)?;
+    super::volume::check_usable(state, &planned, false)?;
     Ok(planned)
 }

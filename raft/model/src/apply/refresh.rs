@@ -1,13 +1,13 @@
-//! Refreshes of instances in place: only what has changed at the source is sent.
+//! In-place refreshes of instances, which transfer only the changes at the source.
 //!
 //! ```text
 //!   Refresh --> its owner brings the volume up to date --> new content, new snapshots ready, obsolete ones deleted
 //!                         '--- it cannot ---------------> old content, all old snapshots
 //! ```
-//! The owner reports completion as for every request. Its reports on earlier requests complete nothing.
+//! The owner reports completion as for every other request. A report on an earlier request does not end the refresh.
 
-use super::lookup::{alive, find};
-use super::rebuild::at_rest;
+use super::lookup::{find, find_active};
+use super::rebuild::check_idle;
 use super::{Outcome, exists, expect_generation, invalid, snapshot_stage};
 use crate::instance::{Config, CopyOf, Instance, Intent, Phase, Refresh, Spec};
 use crate::snapshot::{Snapshot, Stage};
@@ -21,7 +21,7 @@ pub(super) fn begin(
     obsolete: &[SnapshotId],
     expect: Option<Generation>,
 ) -> Outcome {
-    let found = alive(state, id)?;
+    let found = find_active(state, id)?;
     if found.pending.refresh.as_ref().is_some_and(|refresh| refresh.source.as_ref() == Some(source)) {
         // The proposer retries because the first reply was lost.
         return Ok(());
@@ -30,11 +30,11 @@ pub(super) fn begin(
     if source.source == id {
         return Err(invalid("source", "an instance cannot be refreshed from itself"));
     }
-    at_rest(state, &found)?;
+    check_idle(state, &found)?;
     let incoming = super::copy::check(state, &found, source)?;
     let of_point = source.point.and_then(|point| state.snapshots.get(&(source.source, point))).map(|s| &s.spec);
     let spec = of_point.or_else(|| state.instances.get(&source.source).map(|i| &i.spec));
-    let image = spec.map(Spec::about_image).unwrap_or_default();
+    let image = spec.map(Spec::image_config).unwrap_or_default();
     start(state, &found, incoming, obsolete, Some(source.clone()), image)?;
     state.copies.insert(id, source.source);
     Ok(())
@@ -48,21 +48,21 @@ pub(super) fn receive(
     snapshots: &[Snapshot],
     obsolete: &[SnapshotId],
 ) -> Outcome {
-    let found = alive(state, id)?;
+    let found = find_active(state, id)?;
     if found.pending.refresh.as_ref().is_some_and(|refresh| refresh.source.is_none() && refresh.request == request) {
         // The proposer retries because the first reply was lost.
         return Ok(());
     }
-    at_rest(state, &found)?;
+    check_idle(state, &found)?;
     if found.run.request + 1 != request {
         return Err(Rejected::Stale(format!("somebody else has just used instance {}: try again", found.name)));
     }
-    let incoming = super::create::arriving(state, &found, snapshots)?;
-    // Nothing here knows the image of the new content.
-    start(state, &found, incoming, obsolete, None, found.spec.about_image())
+    let incoming = super::create::imported_snapshots(state, &found, snapshots)?;
+    // The image of the incoming content is unknown here, so the current image keys are kept.
+    start(state, &found, incoming, obsolete, None, found.spec.image_config())
 }
 
-/// Starts a refresh of an instance at rest from `source`, which is none if the content comes from outside.
+/// Starts a refresh of an idle instance. `source` is `None` if the content comes from outside the cluster.
 fn start(
     state: &mut ClusterState,
     found: &Instance,
@@ -72,10 +72,10 @@ fn start(
     image: Config,
 ) -> Outcome {
     let id = found.id;
-    if !found.made() {
+    if !found.has_root_volume() {
         return Err(Rejected::Busy(format!("instance {} has no root file system yet", found.name)));
     }
-    are_free(state, found, &incoming, obsolete)?;
+    check_snapshots_free(state, found, &incoming, obsolete)?;
     for snapshot in incoming {
         state.snapshots.insert((id, snapshot.id), snapshot);
     }
@@ -84,33 +84,39 @@ fn start(
     });
     let mut instance = find(state, id)?;
     let request = instance.run.request + 1;
-    (instance.run.intent, instance.run.request) = (Intent::Stopped, request);
+    instance.run.intent = Intent::Stopped;
+    instance.run.request = request;
     instance.pending.refresh = Some(Box::new(Refresh { source, image, request }));
     instance.pending.refresh_failed = None;
     Ok(())
 }
 
 /// Checks that the ids and names of new snapshots are free once the obsolete ones are gone.
-fn are_free(state: &ClusterState, found: &Instance, incoming: &[Snapshot], obsolete: &[SnapshotId]) -> Outcome {
+fn check_snapshots_free(
+    state: &ClusterState,
+    found: &Instance,
+    incoming: &[Snapshot],
+    obsolete: &[SnapshotId],
+) -> Outcome {
     for new in incoming {
         if state.snapshots.contains_key(&(found.id, new.id)) || state.snapshot_tombstones.contains_key(&new.id) {
             return Err(exists("snapshot id", new.id));
         }
-        let stays = |held: &&Snapshot| held.holds_name() && !obsolete.contains(&held.id);
-        if state.snapshots_of(found.id).filter(stays).any(|held| held.name == new.name) {
+        let stays = |existing: &&Snapshot| existing.holds_name() && !obsolete.contains(&existing.id);
+        if state.snapshots_of(found.id).filter(stays).any(|existing| existing.name == new.name) {
             return Err(exists("snapshot", &new.name));
         }
     }
     Ok(())
 }
 
-/// Ends a refresh, which has failed if there is a reason `why`.
+/// Ends a refresh. `why` is the reason if it has failed.
 pub(super) fn end(state: &mut ClusterState, id: InstanceId, why: Option<&str>) -> Outcome {
     let mut instance = find(state, id)?;
     let Some(refresh) = instance.pending.refresh.take() else { return Ok(()) };
     match why {
         None => {
-            instance.spec.describe_image(refresh.image);
+            instance.spec.set_image_config(refresh.image);
             instance.generation = instance.generation.next();
         }
         Some(why) => {

@@ -7,9 +7,9 @@
 //! reused. The same applies to storage volumes that move along with the instance, and to the other instances of a group: see
 //! `group_move`.
 
-use super::evacuation_mark::remark;
-use super::lookup::{alive, find, open_member};
-use super::spec::{check_spec, forget_interfaces, keep_volatile, same_nature};
+use super::evacuation_mark::update_mark;
+use super::lookup::{check_member_active, find, find_active};
+use super::spec::{check_same_kind_and_origin, check_spec, forget_interfaces, keep_volatile};
 use super::volume::attached_move;
 use super::{Outcome, exists, expect_generation, not_found};
 use crate::evacuation::Evacuation;
@@ -26,51 +26,52 @@ pub(super) fn begin(
     state: &mut ClusterState,
     id: InstanceId,
     to: Option<NodeId>,
-    (plan, live): (&MovePlan, Option<Live>),
+    plan: &MovePlan,
+    live: Option<Live>,
     expect: Option<Generation>,
 ) -> Outcome {
-    let found = alive(state, id)?;
+    let found = find_active(state, id)?;
     expect_generation("instance", expect, found.generation)?;
     let Placement::On { node, epoch } = found.placement else {
         return Err(Rejected::Busy(format!("instance {} has no home yet", found.name)));
     };
-    can_leave(state, &found, live.is_some())?;
+    check_can_move(state, &found, live.is_some())?;
     // A restart would discard the memory of a paused VM, which may have been paused since the move was planned.
     let live = live.map(|live| Live { may_restart: live.may_restart && !state.can_move_paused(&found), ..live });
     if live.is_some() && to == Some(node) {
         return Err(Rejected::Busy(format!("instance {} must be stopped, as it stays on its member", found.name)));
     }
-    same_nature(&found, &plan.spec)?;
+    check_same_kind_and_origin(&found, &plan.spec)?;
     if let Some(to) = to {
-        open_member(state, to)?;
+        check_member_active(state, to)?;
     }
     if let Some(to) = to.filter(|to| *to != node && live.is_none())
-        && is_ordered(state, &found, plan)
+        && is_group_evacuation(state, &found, plan)
     {
         return begin_group(state, &found, to);
     }
-    fits(state, &found, plan)?;
+    check_plan(state, &found, plan)?;
     let same_pool = state.root_pool(&found.project, &found.spec) == state.root_pool(&plan.project, &plan.spec);
     if same_pool {
-        state.keeps_root(&found, state, &plan.project, &plan.spec)?;
+        state.check_root_not_shrunk(&found, state, &plan.project, &plan.spec)?;
     }
     let carried = if to == Some(node) { Vec::new() } else { state.volumes_to_move(&found, &plan.project, &plan.spec) };
     match to {
-        Some(to) => volumes_are_there(state, &found, plan, &carried, to)?,
+        Some(to) => check_volumes_on_target(state, &found, plan, &carried, to)?,
         None => attached_move::check(state, &found, &carried, None)?,
     }
-    attached_move::can_leave(state, &carried)?;
-    // One epoch for all, which none of them has had.
+    attached_move::check_idle(state, &carried)?;
+    // The instance and its volumes get the same new epoch, higher than any that they have had.
     let target_epoch =
         carried.iter().map(|volume| state.latest_epoch_of(volume)).fold(found.latest_epoch(), Ord::max).next();
     let carried: Vec<VolumeId> = carried.iter().map(|volume| volume.id).collect();
-    // Below level 9, even a move that fails changes where the instance belongs.
+    // Below level 9, even a move that fails ends the evacuation, so the instance will not be moved back.
     if is_evacuated(&found) && state.feature_level < LEVEL_9 {
         find(state, id)?.pending.evacuation = None;
-        remark(state, id)?;
+        update_mark(state, id)?;
     }
     if to == Some(node) && same_pool {
-        become_planned(state, &found, plan)?;
+        apply_plan(state, &found, plan)?;
         return Ok(());
     }
     for volume in carried {
@@ -85,7 +86,7 @@ pub(super) fn begin(
 }
 
 /// Whether an evacuation or a restore moves the instance together with others that share its volumes.
-fn is_ordered(state: &ClusterState, found: &Instance, plan: &MovePlan) -> bool {
+fn is_group_evacuation(state: &ClusterState, found: &Instance, plan: &MovePlan) -> bool {
     let is_under_way = |i: &&Instance| i.pending.evacuation.as_ref().is_some_and(Evacuation::under_way);
     let is_unchanged = (&plan.project, &plan.name, &plan.spec) == (&found.project, &found.name, &found.spec);
     let group = state.group_of(found);
@@ -97,10 +98,10 @@ fn begin_group(state: &mut ClusterState, found: &Instance, to: NodeId) -> Outcom
     let before = state.clone();
     let group = before.group_of(found);
     for instance in &group.instances {
-        can_leave(state, &alive(state, instance.id)?, false)?;
+        check_can_move(state, &find_active(state, instance.id)?, false)?;
     }
-    attached_move::can_leave(state, &group.volumes)?;
-    super::group_move::begin(state, &group, (to, None), |instance| {
+    attached_move::check_idle(state, &group.volumes)?;
+    super::group_move::begin(state, &group, to, None, |instance| {
         let Instance { target, project, name, spec, pending, .. } = instance.clone();
         let target = match (pending.evacuation, target) {
             (Some(evacuation), _) if evacuation.origin == to => evacuation.target,
@@ -112,10 +113,10 @@ fn begin_group(state: &mut ClusterState, found: &Instance, to: NodeId) -> Outcom
 }
 
 /// Checks that the instance is stopped, or runs if the move is a `live` one, and that it has no other work pending.
-fn can_leave(state: &ClusterState, found: &Instance, live: bool) -> Outcome {
+fn check_can_move(state: &ClusterState, found: &Instance, live: bool) -> Outcome {
     let name = &found.name;
     let busy = |why: &str| Err(Rejected::Busy(format!("instance {name} {why}")));
-    if !found.made() {
+    if !found.has_root_volume() {
         return busy("has no root file system yet");
     }
     let down = found.settled() && matches!(found.phase(), Some(Phase::Stopped | Phase::Failed));
@@ -124,17 +125,17 @@ fn can_leave(state: &ClusterState, found: &Instance, live: bool) -> Outcome {
         false if !down => return busy("must be stopped to be moved"),
         true | false => {}
     }
-    if let Some(work) = found.content_work() {
+    if let Some(work) = found.content_job_description() {
         return busy(work);
     }
     if state.snapshots_of(found.id).any(|s| s.stage == Stage::Pending) {
         return busy("is having a snapshot taken");
     }
-    super::copy_source::not_a_source(state, found.id, None)
+    super::copy_source::check_not_being_copied(state, found.id, None)
 }
 
-/// Checks that the instance can become what the plan says.
-fn fits(state: &ClusterState, found: &Instance, plan: &MovePlan) -> Outcome {
+/// Checks that the project, name and spec of the plan are valid.
+fn check_plan(state: &ClusterState, found: &Instance, plan: &MovePlan) -> Outcome {
     if !state.projects.contains_key(&plan.project) {
         return Err(not_found("project", &plan.project));
     }
@@ -145,9 +146,9 @@ fn fits(state: &ClusterState, found: &Instance, plan: &MovePlan) -> Outcome {
     check_spec(state, &plan.project, &plan.spec)
 }
 
-/// Checks that the instance will have its own storage volumes on the target once the `carried` ones have arrived, and
-/// not others with the same names.
-pub(super) fn volumes_are_there(
+/// Checks that the instance will find its own storage volumes on the target once the `carried` ones have arrived, and
+/// not other volumes with the same names.
+pub(super) fn check_volumes_on_target(
     state: &ClusterState,
     found: &Instance,
     plan: &MovePlan,
@@ -161,25 +162,25 @@ pub(super) fn volumes_are_there(
     let spec = plan.spec.clone();
     let placement = Placement::On { node, epoch: Epoch::default() };
     let planned = Instance { project, spec, placement, ..found.clone() };
-    super::volume::keeps(&after, found, &planned)?;
-    super::volume::usable(&after, &planned, false)
+    super::volume::check_none_left_behind(&after, found, &planned)?;
+    super::volume::check_usable(&after, &planned, false)
 }
 
-/// Whether the instance is evacuated, and no order moves it now.
+/// Whether the instance is evacuated, and no evacuation or restore order is moving it now.
 fn is_evacuated(instance: &Instance) -> bool {
     instance.pending.evacuation.as_ref().is_some_and(|evacuation| !evacuation.under_way())
 }
 
 /// Gives the instance its new project, name and spec.
-fn become_planned(state: &mut ClusterState, found: &Instance, plan: &MovePlan) -> Outcome {
-    fits(state, found, plan)?;
+fn apply_plan(state: &mut ClusterState, found: &Instance, plan: &MovePlan) -> Outcome {
+    check_plan(state, found, plan)?;
     let spec = keep_volatile(&found.spec, &plan.spec);
     let mut planned = Instance { spec, project: plan.project.clone(), ..found.clone() };
     forget_interfaces(state, found, state, &mut planned);
-    super::address::settle(state, &planned)?;
+    super::address::update_for_instance(state, &planned)?;
     state.instance_names.remove(&(found.project.clone(), found.name.clone()));
     state.instance_names.insert((plan.project.clone(), plan.name.clone()), found.id);
-    // Another pool or project says nothing about the member where the instance belongs.
+    // A move to another pool or project on the same member does not cancel the return from an evacuation.
     let returns = state.feature_level >= LEVEL_10
         && found.placement.moving().map_or(plan.project != found.project, |moving| moving.to == Some(moving.from));
     let mut instance = find(state, found.id)?;
@@ -188,7 +189,7 @@ fn become_planned(state: &mut ClusterState, found: &Instance, plan: &MovePlan) -
     instance.spec = planned.spec;
     instance.target = plan.target.clone();
     if is_evacuated(&instance) && !returns {
-        // So this is its user's move: the destination is where it belongs from now on.
+        // The user requested this move, so the instance belongs on the destination from now on.
         instance.pending.evacuation = None;
     }
     instance.generation = instance.generation.next();
@@ -196,18 +197,18 @@ fn become_planned(state: &mut ClusterState, found: &Instance, plan: &MovePlan) -
     if plan.name != found.name && !found.runs() {
         super::renamed::instance(state, found.id);
     }
-    remark(state, found.id)
+    update_mark(state, found.id)
 }
 
 /// Returns the move with this target epoch, and its instance.
-pub(super) fn under_way(
+pub(super) fn find_move(
     state: &ClusterState,
     id: InstanceId,
     target_epoch: Epoch,
 ) -> Result<(Instance, Move), Rejected> {
     let found = state.instances.get(&id).ok_or_else(|| not_found("instance", id))?;
     match found.placement.moving().filter(|m| m.target_epoch == target_epoch) {
-        Some(on_its_way) => Ok((found.clone(), on_its_way.clone())),
+        Some(current_move) => Ok((found.clone(), current_move.clone())),
         None => Err(Rejected::Stale(format!("instance {} is not on its way to epoch {target_epoch}", found.name))),
     }
 }
@@ -220,51 +221,51 @@ pub(super) fn assign(
     node: NodeId,
     why: &str,
 ) -> Outcome {
-    let (found, mut on_its_way) = under_way(state, id, target_epoch)?;
-    open_member(state, node)?;
-    // A move that follows a plan begins with its destination, and only lacks the reason.
-    let lacks_reason = on_its_way.to == Some(node) && found.pending.chosen.is_none();
+    let (found, mut current_move) = find_move(state, id, target_epoch)?;
+    check_member_active(state, node)?;
+    // The move of a planned evacuation or restore starts with its destination, and only lacks the reason.
+    let lacks_reason = current_move.to == Some(node) && found.pending.chosen.is_none();
     if lacks_reason && !why.is_empty() && state.feature_level >= LEVEL_11 {
         find(state, id)?.pending.chosen = Some(why.to_owned());
         return Ok(());
     }
-    if on_its_way.to.is_some() {
+    if current_move.to.is_some() {
         return Err(Rejected::Stale(format!("instance {} is already on its way", found.name)));
     }
-    if on_its_way.live.is_some() && node == on_its_way.from {
+    if current_move.live.is_some() && node == current_move.from {
         return abort(state, id, target_epoch, "it is on that member already");
     }
-    let carried = if node == on_its_way.from { Vec::new() } else { state.volumes_moving_with(id) };
-    volumes_are_there(state, &found, &on_its_way.plan, &carried, node)?;
-    on_its_way.to = Some(node);
+    let carried = if node == current_move.from { Vec::new() } else { state.volumes_moving_with(id) };
+    check_volumes_on_target(state, &found, &current_move.plan, &carried, node)?;
+    current_move.to = Some(node);
     let chosen = (state.feature_level >= LEVEL_10).then(|| why.to_owned());
     let mut instance = find(state, id)?;
-    instance.placement = Placement::Moving(Box::new(on_its_way));
+    instance.placement = Placement::Moving(Box::new(current_move));
     instance.pending.chosen = chosen;
     Ok(())
 }
 
 /// Enters the next stage of a live migration.
 pub(super) fn advance(state: &mut ClusterState, id: InstanceId, target_epoch: Epoch, stage: LiveStage) -> Outcome {
-    let (found, mut on_its_way) = under_way(state, id, target_epoch)?;
+    let (found, mut current_move) = find_move(state, id, target_epoch)?;
     let stale = || Err(Rejected::Stale(format!("the move of instance {} is not that far", found.name)));
-    let Some(live) = &mut on_its_way.live else { return stale() };
+    let Some(live) = &mut current_move.live else { return stale() };
     match live.stage {
         now if now == stage => return Ok(()),
         now if now.leads_to(stage) => live.stage = stage,
         _ => return stale(),
     }
-    find(state, id)?.placement = Placement::Moving(Box::new(on_its_way));
+    find(state, id)?.placement = Placement::Moving(Box::new(current_move));
     Ok(())
 }
 
-/// The guest has ended by itself while it was copied: there is nothing to stop any more, nor to start. That also holds for
-/// an evacuation that moves it.
-pub(super) fn ended(instance: &mut Instance) {
-    if let Placement::Moving(on_its_way) = &mut instance.placement
-        && on_its_way.stage() == Some(LiveStage::Copying)
+/// Turns a live migration into a cold one, because the guest has stopped during the precopy. The guest is not started
+/// on the target, even if the move is part of an evacuation.
+pub(super) fn handle_guest_exit(instance: &mut Instance) {
+    if let Placement::Moving(current_move) = &mut instance.placement
+        && current_move.stage() == Some(LiveStage::Copying)
     {
-        on_its_way.live = None;
+        current_move.live = None;
         if let Some(evacuation) = &mut instance.pending.evacuation {
             evacuation.starts = false;
         }
@@ -290,21 +291,24 @@ pub(super) fn arrive(state: &mut ClusterState, id: InstanceId, target_epoch: Epo
     {
         return Ok(());
     }
-    let (found, on_its_way) = under_way(state, id, target_epoch)?;
-    let Some(node) = on_its_way.to else {
+    let (found, current_move) = find_move(state, id, target_epoch)?;
+    let Some(node) = current_move.to else {
         return Err(Rejected::Stale(format!("no target has been chosen for the move of {}", found.name)));
     };
-    if on_its_way.stage().is_some_and(|stage| !stage.is_last()) {
+    if current_move.stage().is_some_and(|stage| !stage.is_last()) {
         return Err(Rejected::Stale(format!("instance {} still runs at its source", found.name)));
     }
     let before = state.clone();
     let group = before.moving_group(&found);
     let moves = || group.instances.iter().filter_map(|instance| Some((*instance, instance.placement.moving()?)));
-    // A whole group keeps its devices, and the names of its volumes are reserved on the target.
-    let is_whole = group.is_shared() || on_its_way.stage() == Some(LiveStage::Lost) && !group.volumes.is_empty();
-    let verdict =
-        if is_whole { Ok(()) } else { volumes_are_there(state, &found, &on_its_way.plan, &group.volumes, node) };
-    let planned = |()| moves().try_for_each(|(instance, moving)| become_planned(state, instance, &moving.plan));
+    // A group that moves as a whole keeps its devices, and the names of its volumes are reserved on the target.
+    let is_whole = group.is_shared() || current_move.stage() == Some(LiveStage::Lost) && !group.volumes.is_empty();
+    let verdict = if is_whole {
+        Ok(())
+    } else {
+        check_volumes_on_target(state, &found, &current_move.plan, &group.volumes, node)
+    };
+    let planned = |()| moves().try_for_each(|(instance, moving)| apply_plan(state, instance, &moving.plan));
     if let Err(why) = verdict.and_then(planned) {
         if group.is_shared() {
             state.clone_from(&before);
@@ -312,21 +316,22 @@ pub(super) fn arrive(state: &mut ClusterState, id: InstanceId, target_epoch: Epo
         return abort(state, id, target_epoch, &why.to_string());
     }
     attached_move::arrive(state, &group.volumes, node, target_epoch);
-    moves().try_for_each(|moved| change_owner(state, moved, node, at))
+    moves().try_for_each(|(instance, moving)| change_owner(state, instance, moving, node, at))
 }
 
 fn change_owner(
     state: &mut ClusterState,
-    (found, on_its_way): (&Instance, &Move),
+    found: &Instance,
+    current_move: &Move,
     node: NodeId,
     at: Timestamp,
 ) -> Outcome {
     let id = found.id;
-    let target_epoch = on_its_way.target_epoch;
-    let is_explained = state.feature_level >= LEVEL_10 && node != on_its_way.from;
+    let target_epoch = current_move.target_epoch;
+    let is_explained = state.feature_level >= LEVEL_10 && node != current_move.from;
     let mut instance = find(state, id)?;
     if is_explained {
-        instance.pending.placed = Some(Placed::moved(found, on_its_way));
+        instance.pending.placed = Some(Placed::moved(found, current_move));
     }
     instance.pending.chosen = None;
     instance.placement = Placement::On { node, epoch: target_epoch };
@@ -334,8 +339,8 @@ fn change_owner(
     instance.pending.kept_root = None;
     instance.pending.moves_with.clear();
     // Clocks differ, so make sure that the report is not older than the previous one.
-    let at = found.report.as_ref().map_or(at, |held| held.at.max(at));
-    let phase = if on_its_way.stage() == Some(LiveStage::Sent) { Phase::Frozen } else { Phase::Stopped };
+    let at = found.report.as_ref().map_or(at, |existing| existing.at.max(at));
+    let phase = if current_move.stage() == Some(LiveStage::Sent) { Phase::Frozen } else { Phase::Stopped };
     let report = |generation: Generation| Report {
         epoch: target_epoch,
         generation,
@@ -346,31 +351,31 @@ fn change_owner(
         at,
     };
     instance.report = Some(report(instance.generation));
-    if let Some(stage) = on_its_way.stage() {
+    if let Some(stage) = current_move.stage() {
         instance.run.request += 1;
         // A VM that was sent with its memory continues as it was.
         instance.run.start += u64::from(stage != LiveStage::Sent);
     }
     drop(instance);
-    super::backup::end(state, id.into());
-    super::standby::end(state, id, node);
+    super::backup::delete_all(state, id.into());
+    super::standby::remove_copy(state, id, node);
     Ok(())
 }
 
 /// Aborts the move; the owner stays the same.
 pub(super) fn abort(state: &mut ClusterState, id: InstanceId, target_epoch: Epoch, reason: &str) -> Outcome {
-    let (found, _) = under_way(state, id, target_epoch)?;
+    let (found, _) = find_move(state, id, target_epoch)?;
     found.pending.moves_with.into_iter().chain([id]).try_for_each(|id| abort_one(state, id, target_epoch, reason))
 }
 
 fn abort_one(state: &mut ClusterState, id: InstanceId, target_epoch: Epoch, reason: &str) -> Outcome {
-    let (_, on_its_way) = under_way(state, id, target_epoch)?;
+    let (_, current_move) = find_move(state, id, target_epoch)?;
     let mut instance = find(state, id)?;
     instance.pending.moves_with.clear();
-    instance.placement = Placement::On { node: on_its_way.from, epoch: on_its_way.epoch };
+    instance.placement = Placement::On { node: current_move.from, epoch: current_move.epoch };
     instance.pending.move_failed = Some(reason.to_owned());
     instance.pending.chosen = None;
-    if on_its_way.stage().is_some_and(|stage| stage != LiveStage::Copying) {
+    if current_move.stage().is_some_and(|stage| stage != LiveStage::Copying) {
         // The owner starts the guest if it is down, and resumes it if it is paused. One that is still running is not
         // replaced: that would require another `start`.
         instance.run.request += 1;
@@ -383,7 +388,7 @@ pub(super) fn abort_all(state: &mut ClusterState, node: NodeId, reason: &str) {
     let bound: Vec<(InstanceId, Epoch)> =
         state.concerning(node).filter_map(|i| i.placement.moving_to(node).map(|m| (i.id, m.target_epoch))).collect();
     for (id, target_epoch) in bound {
-        // This fails only if the move has ended with that of its group.
+        // This fails only if the move was already aborted together with another instance of its group.
         let _ = abort(state, id, target_epoch, reason);
     }
 }

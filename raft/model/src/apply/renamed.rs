@@ -1,5 +1,5 @@
-//! Records that refer to a renamed object by its name. They follow from feature level 10 or 11: members of earlier
-//! releases leave them alone, and all members must have the same state.
+//! Updates the records that refer to a renamed object by its name. This happens only from feature level 10 or 11,
+//! because members of earlier releases leave these records unchanged, and all members must have the same state.
 
 use std::collections::BTreeMap;
 
@@ -52,25 +52,27 @@ pub(super) fn profile(state: &mut ClusterState, project: &ProjectName, name: &Pr
         return;
     }
     let before = state.clone();
-    let is_meant = |user: &ProjectName| before.profile_project(user) == *project;
-    for mut image in before.images.values().filter(|image| is_meant(&image.project)).cloned() {
+    let is_affected = |user: &ProjectName| before.profile_project(user) == *project;
+    for mut image in before.images.values().filter(|image| is_affected(&image.project)).cloned() {
         if let Some(profiles) = image.profiles.as_mut().filter(|profiles| profiles.contains(name)) {
             replace(profiles, name, to);
             state.images.insert(image.id(), image);
         }
     }
     change_instances(state, |instance| {
-        if let Some(former) = instance.pending.former_spec.as_mut().filter(|_| is_meant(&instance.project)) {
+        if let Some(former) = &mut instance.pending.former_spec
+            && is_affected(&instance.project)
+        {
             replace(&mut former.profiles, name, to);
         }
         if let Placement::Moving(moving) = &mut instance.placement
-            && is_meant(&moving.plan.project)
+            && is_affected(&moving.plan.project)
         {
             replace(&mut moving.plan.spec.profiles, name, to);
         }
     });
     change_saved_specs(state, |user, spec| {
-        if is_meant(user) {
+        if is_affected(user) {
             replace(&mut spec.profiles, name, to);
         }
     });
@@ -83,14 +85,14 @@ pub(super) fn network(state: &mut ClusterState, id: &NetworkKey, to: &NetworkNam
     }
     let before = state.clone();
     let name = id.name.as_str();
-    // A project without a network of this name can only mean that of the default project.
-    let is_meant = |user: &ProjectName| {
-        let own = before.meant(user, &id.name);
+    // In a project that has no network of this name, the name refers to the network of the default project.
+    let is_affected = |user: &ProjectName| {
+        let own = before.resolve_network_name(user, &id.name);
         own == *id || (id.project.is_default() && !before.networks.contains_key(&own))
     };
     for present in before.projects.values() {
         let mut project = present.clone();
-        if is_meant(&project.name) {
+        if is_affected(&project.name) {
             rename_in_list(&mut project.config, RESTRICTED_NETWORKS_ACCESS.name(), name, to.as_str());
         }
         if id.project.is_default() {
@@ -104,7 +106,7 @@ pub(super) fn network(state: &mut ClusterState, id: &NetworkKey, to: &NetworkNam
     }
     change_saved_specs(state, |user, spec| {
         for device in spec.devices.values_mut() {
-            if is_meant(user) {
+            if is_affected(user) {
                 rename_in_list(device, NETWORK.name(), name, to.as_str());
             }
             if id.project.is_default() {
@@ -118,7 +120,7 @@ pub(super) fn network(state: &mut ClusterState, id: &NetworkKey, to: &NetworkNam
 pub(super) fn acl(state: &mut ClusterState, id: &AclKey, to: &AclName) {
     let before = state.clone();
     change_saved_specs(state, |user, spec| {
-        if before.meant(user, &id.name) == *id {
+        if before.resolve_network_name(user, &id.name) == *id {
             for device in spec.devices.values_mut() {
                 rename_in_list(device, SECURITY_ACLS.name(), id.name.as_str(), to.as_str());
             }
@@ -186,7 +188,7 @@ fn rename_in_list(config: &mut BTreeMap<String, String>, key: &str, name: &str, 
     }
 }
 
-/// Drops the ID for cloud-init. The next start draws another, so that the guest takes its new host name.
+/// Drops the cloud-init instance ID. The next start generates a new one, so that the guest applies its new host name.
 pub(super) fn instance(state: &mut ClusterState, id: InstanceId) {
     if state.feature_level >= LEVEL_10
         && let Some(mut instance) = state.instances.get_mut(&id)
@@ -204,7 +206,7 @@ fn retarget(state: &mut ClusterState, target: &Target, to: &Target) {
     });
 }
 
-/// Stores only the instances that `change` alters, so that agents do not look at the others again.
+/// Applies `change` to all instances, but stores only those that it alters, so that agents do not process the others.
 fn change_instances(state: &mut ClusterState, change: impl Fn(&mut Instance)) {
     let changed = |present: &Instance| {
         let mut instance = present.clone();

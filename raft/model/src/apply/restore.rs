@@ -7,7 +7,7 @@
 //! The owner reports completion as for every request. Below feature level 9, an instance keeps the new configuration
 //! after a failed restore, and stays stopped.
 
-use super::lookup::{alive, find};
+use super::lookup::{find, find_active};
 use super::spec::replace_spec;
 use super::{Outcome, not_found};
 use crate::instance::{Config, Intent, Memory, Phase, Restore, Spec, StopMode};
@@ -24,25 +24,25 @@ pub(super) fn begin(
     spec: &Spec,
     stop: StopMode,
 ) -> Outcome {
-    let found = alive(state, id)?;
+    let found = find_active(state, id)?;
     let name = &found.name;
     let Some(wanted) = state.snapshots.get(&(id, snapshot)) else { return Err(not_found("snapshot", snapshot)) };
     if !wanted.is_ready() {
         return Err(Rejected::Busy(format!("snapshot {} is not ready", wanted.name)));
     }
-    if let Some(work) = found.content_work() {
+    if let Some(work) = found.content_job_description() {
         return Err(Rejected::Busy(format!("instance {name} {work}")));
     }
     if state.snapshots_of(id).any(|s| s.stage == Stage::Pending) {
         return Err(Rejected::Busy(format!("a snapshot of instance {name} is being taken")));
     }
-    if !found.made() {
+    if !found.has_root_volume() {
         return Err(Rejected::Busy(format!("instance {name} has no root file system yet")));
     }
-    super::copy_source::not_a_source(state, id, None)?;
+    super::copy_source::check_not_being_copied(state, id, None)?;
     let spec = state.with_kept_root(&found, spec.clone());
     replace_spec(state, &found, &spec)?;
-    // Members of earlier releases keep none.
+    // Members of earlier releases do not keep the former configuration.
     let former_spec = (state.feature_level >= LEVEL_9).then(|| Box::new(found.spec));
     let instance = &mut *find(state, id)?;
     let run = &mut instance.run;
@@ -60,8 +60,8 @@ pub(super) fn begin(
     Ok(())
 }
 
-/// Ends a restore that its owner has settled. If `why` gives a reason for failure, the instance reverts to its previous
-/// configuration.
+/// Ends a restore whose result the owner has reported. If `why` gives a reason for failure, the instance reverts to its
+/// previous configuration.
 pub(super) fn end(state: &mut ClusterState, id: InstanceId, why: Option<&str>) -> Outcome {
     let mut instance = find(state, id)?;
     let (Some(former), Some(why)) = (instance.pending.former_spec.take(), why) else { return Ok(()) };
@@ -71,8 +71,8 @@ pub(super) fn end(state: &mut ClusterState, id: InstanceId, why: Option<&str>) -
     }
     let mut found = instance.clone();
     drop(instance);
-    // Otherwise it could keep what describes the image of the snapshot.
-    found.spec.describe_image(Config::new());
+    // Otherwise the reverted configuration could keep the image keys of the snapshot.
+    found.spec.set_image_config(Config::new());
     let why = match replace_spec(state, &found, &former) {
         Ok(()) => why.to_owned(),
         Err(lost) => format!("{why}; its configuration remains that of the snapshot: {lost}"),

@@ -1,7 +1,7 @@
 //! Requests to start and stop guests, and their owners' reports.
 
 use super::Outcome;
-use super::lookup::{find, owned};
+use super::lookup::{find, find_at_epoch};
 use super::removal::remove;
 use crate::instance::{Intent, LiveStage, Memory, Move, Phase, Placement, Report, StopMode};
 use crate::{ClusterState, InstanceId, Rejected, Timestamp, keys, quota};
@@ -15,10 +15,12 @@ pub(super) fn set_run(
     at: Timestamp,
 ) -> Outcome {
     if intent == Intent::Deleted {
-        super::copy_source::not_a_source(state, id, None)?;
+        super::copy_source::check_not_being_copied(state, id, None)?;
     }
-    if let Some(found) = state.instances.get(&id).filter(|_| intent == Intent::Running) {
-        super::volume::usable(state, found, true)?;
+    if intent == Intent::Running
+        && let Some(found) = state.instances.get(&id)
+    {
+        super::volume::check_usable(state, found, true)?;
     }
     let mut instance = find(state, id)?;
     if let Placement::Moving(to) = &instance.placement {
@@ -28,7 +30,7 @@ pub(super) fn set_run(
         return match intent {
             Intent::Deleted => {
                 drop(instance);
-                super::leftover::leave(state, id);
+                super::leftover::remove_if_fenced(state, id);
                 Ok(())
             }
             Intent::Stopped | Intent::Running | Intent::Frozen => {
@@ -47,17 +49,17 @@ pub(super) fn set_run(
             return Ok(());
         }
     }
-    // A guest that exists, or may be about to, is kept: unfreezing it, or a start that races with another request, must
-    // not replace it. Only a settled report proves that there is none.
-    let none = match instance.phase() {
+    // A guest that is running or about to start is kept: unfreezing it, or a start that races with another request,
+    // must not replace it. Only a report on the latest request proves that no guest is running.
+    let has_no_guest = match instance.phase() {
         Some(Phase::Stopped | Phase::Failed) => instance.settled(),
         Some(Phase::Running | Phase::Frozen) | None => false,
     };
-    let fresh = intent == Intent::Running && (restart || none || instance.run.start == 0);
+    let needs_new_guest = intent == Intent::Running && (restart || has_no_guest || instance.run.start == 0);
     let run = &mut instance.run;
     run.intent = intent;
     run.request += 1;
-    run.start += u64::from(fresh);
+    run.start += u64::from(needs_new_guest);
     run.stop = stop;
     run.memory = Memory::Usual;
     if intent == Intent::Running {
@@ -65,7 +67,7 @@ pub(super) fn set_run(
     }
     drop(instance);
     if intent == Intent::Deleted {
-        super::leftover::leave(state, id);
+        super::leftover::remove_if_fenced(state, id);
     }
     Ok(())
 }
@@ -77,11 +79,15 @@ pub(super) fn set_run_and_memory(
     memory: Memory,
     at: Timestamp,
 ) -> Outcome {
-    let config = state.instances.get(&id).filter(|_| memory == Memory::Save).map(|found| {
+    let config = if memory == Memory::Save
+        && let Some(found) = state.instances.get(&id)
+    {
         let mut config = found.spec.config.clone();
         quota::record_memory_size(state, found, &mut config);
-        config
-    });
+        Some(config)
+    } else {
+        None
+    };
     set_run(state, id, intent, false, StopMode::default(), at)?;
     if let Ok(mut instance) = find(state, id) {
         instance.run.memory = memory;
@@ -92,8 +98,8 @@ pub(super) fn set_run_and_memory(
     Ok(())
 }
 
-/// Keeps the size of saved memory in step with its name, which the owner reports.
-pub(super) fn follow_memory(state: &mut ClusterState, id: InstanceId) -> Outcome {
+/// Keeps the recorded size of saved memory consistent with the key that names it, which the owner sets.
+pub(super) fn update_memory_size(state: &mut ClusterState, id: InstanceId) -> Outcome {
     if let Some(config) = state.instances.get(&id).and_then(|found| quota::with_memory_size(state, found)) {
         find(state, id)?.spec.config = config;
     }
@@ -101,25 +107,25 @@ pub(super) fn follow_memory(state: &mut ClusterState, id: InstanceId) -> Outcome
 }
 
 pub(super) fn accept_report(state: &mut ClusterState, id: InstanceId, report: &Report) -> Outcome {
-    let mut instance = owned(state, id, report.epoch)?;
+    let mut instance = find_at_epoch(state, id, report.epoch)?;
     if instance.placement.moving().and_then(Move::stage) == Some(LiveStage::Lost) {
         return Err(Rejected::Stale(format!("another member is taking over instance {}", instance.name)));
     }
     if report.request > instance.run.request {
         return Err(Rejected::Stale(format!("request {} was never made", report.request)));
     }
-    let held = instance.current_report();
+    let previous = instance.current_report();
     // Reports of one agent may arrive out of order when a reply is lost: an older one never wins.
-    if held.is_some_and(|held| held.request > report.request || held.at > report.at) {
+    if previous.is_some_and(|previous| previous.request > report.request || previous.at > report.at) {
         return Ok(());
     }
     // Once set, `made` stays set: an agent that reports a failure may not have seen its own earlier report yet.
-    let made = report.made || held.is_some_and(|held| held.made);
-    let is_new = made && !held.is_some_and(|held| held.made);
+    let made = report.made || previous.is_some_and(|previous| previous.made);
+    let is_new = made && !previous.is_some_and(|previous| previous.made);
     instance.report = Some(Report { made, ..report.clone() });
     quota::release_retained(&mut instance);
     if !report.phase.runs() && !report.starts_by_itself() {
-        super::relocate::ended(&mut instance);
+        super::relocate::handle_guest_exit(&mut instance);
     }
     let rebuilt = made && instance.pending.former_root.take().is_some();
     let refreshed = instance.pending.refresh.as_ref().map(|refresh| report.request >= refresh.request);
@@ -127,17 +133,17 @@ pub(super) fn accept_report(state: &mut ClusterState, id: InstanceId, report: &R
         && instance.pending.restore.is_some_and(|restore| report.request >= restore.request);
     drop(instance);
     if is_new && state.feature_level >= crate::level::LEVEL_10 {
-        super::snapshot_group::restored(state, id);
+        super::snapshot_group::keep_restored_volumes(state, id);
     }
     if restored {
         super::restore::end(state, id, report.reason.as_deref())?;
     }
     if rebuilt {
-        super::rebuild::part_with_former(state, id);
+        super::rebuild::remove_former_snapshots(state, id);
     }
     match refreshed {
         Some(true) => return super::refresh::end(state, id, report.reason.as_deref()),
-        // Its source is still needed.
+        // The refresh is unfinished, so its source stays protected.
         Some(false) => {}
         None if made || report.phase == Phase::Failed => super::copy::end(state, id, made),
         None => {}

@@ -1,9 +1,9 @@
 //! Snapshots of instances.
 
-use super::lookup::{alive, owned};
-use super::snapshot_stage::{self, free_name};
+use super::lookup::{find_active, find_at_epoch};
+use super::snapshot_stage::{self, check_name_free};
 use super::{Outcome, exists, not_found};
-use crate::change::{Change, Held, Scope};
+use crate::change::{Change, ProjectObject, Scope};
 use crate::command::{SnapshotCommand, VolumeCommand};
 use crate::instance::Phase;
 use crate::keys::instance::{VOLATILE_LAST_STATE_MEMORY, VOLATILE_QUIESCED};
@@ -25,16 +25,16 @@ impl Change for SnapshotCommand {
             }
             SnapshotCommand::Delete { instance, id } => snapshot_stage::delete(state, ((*instance).into(), *id)),
             SnapshotCommand::Taken { instance, id, epoch, size } => {
-                owned(state, *instance, *epoch)?;
-                settle(state, (*instance, *id), Stage::Ready, *size)
+                find_at_epoch(state, *instance, *epoch)?;
+                record_result(state, *instance, *id, Stage::Ready, *size)
             }
             SnapshotCommand::Failed { instance, id, epoch, reason } => {
-                owned(state, *instance, *epoch)?;
-                settle(state, (*instance, *id), Stage::Failed { reason: reason.clone() }, 0)
+                find_at_epoch(state, *instance, *epoch)?;
+                record_result(state, *instance, *id, Stage::Failed { reason: reason.clone() }, 0)
             }
             SnapshotCommand::Forget { instance, id, epoch } => forget(state, *instance, *id, *epoch),
             SnapshotCommand::Quiesced { instance, id, epoch } => {
-                owned(state, *instance, *epoch)?;
+                find_at_epoch(state, *instance, *epoch)?;
                 let snapshot = find(state, *instance, *id)?;
                 snapshot.spec.config.insert(VOLATILE_QUIESCED.to_string(), true.to_string());
                 Ok(())
@@ -66,15 +66,15 @@ impl Change for SnapshotCommand {
         Scope::stored(state, *instance)
     }
 
-    fn held(_: &ClusterState, _: &ProjectName) -> Vec<Held<Self>> {
+    fn project_objects(_: &ClusterState, _: &ProjectName) -> Vec<ProjectObject<Self>> {
         Vec::new()
     }
 
-    fn broken(state: &ClusterState, broken: &mut Vec<String>) {
-        snapshot_stage::broken(state, broken);
+    fn check_invariants(state: &ClusterState, violations: &mut Vec<String>) {
+        snapshot_stage::check_invariants(state, violations);
         for (copy, _) in state.copies.iter() {
             if !state.instances.contains_key(copy) {
-                broken.push(format!("copy {copy} is being made, and is not there"));
+                violations.push(format!("copy {copy} is being made, and is not there"));
             }
         }
     }
@@ -98,14 +98,14 @@ fn create(state: &mut ClusterState, command: &SnapshotCommand) -> Outcome {
     if state.snapshot_tombstones.contains_key(id) {
         return Err(Rejected::Stale(format!("snapshot {id} was created before, and is deleted")));
     }
-    let found = alive(state, *instance)?;
-    if !found.made() {
+    let found = find_active(state, *instance)?;
+    if !found.has_root_volume() {
         return Err(Rejected::Busy(format!("instance {} has no root file system yet", found.name)));
     }
-    if let Some(work) = found.content_work() {
+    if let Some(work) = found.content_job_description() {
         return Err(Rejected::Busy(format!("instance {} {work}", found.name)));
     }
-    free_name(state, (*instance).into(), name)?;
+    check_name_free(state, (*instance).into(), name)?;
     let has_memory = matches!(command, SnapshotCommand::CreateWithMemory { .. });
     if has_memory && found.phase() != Some(Phase::Running) {
         return Err(Rejected::Busy(format!(
@@ -114,7 +114,7 @@ fn create(state: &mut ClusterState, command: &SnapshotCommand) -> Outcome {
         )));
     }
     if matches!(command, SnapshotCommand::CreateWithVolumes { .. }) {
-        super::snapshot_group::begin(state, (*instance, *id), |state, part| {
+        super::snapshot_group::begin(state, *instance, *id, |state, part| {
             let snapshot = Snapshot {
                 id: part.snapshot,
                 volume: part.volume,
@@ -130,7 +130,7 @@ fn create(state: &mut ClusterState, command: &SnapshotCommand) -> Outcome {
             };
             let is_taken =
                 state.snapshots_of_volume(part.volume).any(|other| other.holds_name() && other.name == *name);
-            if let Some(volume) = state.volumes.get(&part.volume).filter(|_| is_taken) {
+            if is_taken && let Some(volume) = state.volumes.get(&part.volume) {
                 let why =
                     format!("storage volume {} has a snapshot {name}: delete it, or choose another name", volume.name);
                 return Err(super::invalid("name", why));
@@ -163,20 +163,20 @@ fn rename(state: &mut ClusterState, instance: InstanceId, id: SnapshotId, name: 
         return Err(Rejected::Busy(format!("snapshot {} is not ready", found.name)));
     }
     if state.instances.get(&instance).is_some_and(|i| i.pending.refresh.is_some()) {
-        // If that fails, the snapshots that it was to replace need their names again.
+        // If the refresh fails, the snapshots that it was going to replace need their names back.
         return Err(Rejected::Busy("the instance is being refreshed".into()));
     }
-    free_name(state, instance.into(), name)?;
+    check_name_free(state, instance.into(), name)?;
     find(state, instance, id)?.name = name.clone();
     Ok(())
 }
 
-fn settle(state: &mut ClusterState, (instance, id): (InstanceId, SnapshotId), stage: Stage, size: u64) -> Outcome {
+fn record_result(state: &mut ClusterState, instance: InstanceId, id: SnapshotId, stage: Stage, size: u64) -> Outcome {
     let key = (instance.into(), id);
     if !state.backups.contains_key(&key) {
         find(state, instance, id)?;
     }
-    snapshot_stage::settle(state, key, stage, size);
+    snapshot_stage::record_result(state, key, stage, size);
     Ok(())
 }
 
@@ -185,7 +185,7 @@ fn forget(state: &mut ClusterState, instance: InstanceId, id: SnapshotId, epoch:
     if !state.backups.contains_key(&key) && state.snapshot(key).is_none() {
         return Ok(());
     }
-    owned(state, instance, epoch)?;
+    find_at_epoch(state, instance, epoch)?;
     if let Some(snapshot) = state.snapshot(key).filter(|snapshot| snapshot.stage != Stage::Deleting) {
         return Err(Rejected::Busy(format!("snapshot {} is not being deleted", snapshot.name)));
     }

@@ -10,7 +10,8 @@ use crate::{ClusterState, InstanceId, SnapshotId, VolumeId};
 /// refuses any, the state is unchanged.
 pub(super) fn begin(
     state: &mut ClusterState,
-    (instance, id): (InstanceId, SnapshotId),
+    instance: InstanceId,
+    id: SnapshotId,
     create: impl Fn(&mut ClusterState, &GroupVolume) -> Outcome,
 ) -> Outcome {
     let Some(found) = state.instances.get(&instance) else { return Ok(()) };
@@ -26,9 +27,9 @@ pub(super) fn begin(
     Ok(())
 }
 
-/// Makes the records of the storage volumes follow that of the root volume. This runs after every command, because
-/// moves, rebuilds, deletions and failovers all change that record. Groups are few and short-lived.
-pub(super) fn follow(state: &mut ClusterState) {
+/// Updates the snapshot stages of the storage volumes to match that of the root volume. This runs after every command,
+/// because moves, rebuilds, deletions and failovers all change that stage. Groups are few and short-lived.
+pub(super) fn propagate_stages(state: &mut ClusterState) {
     let groups = state.snapshot_groups.clone();
     for (key, volumes) in groups.iter() {
         let snapshot = state.snapshot(*key).map(|snapshot| snapshot.stage.clone());
@@ -54,14 +55,15 @@ fn next_stage(root: Option<&Stage>, own: &Stage) -> Option<Stage> {
     match root {
         Some(Stage::Pending | Stage::Receiving | Stage::Former) => None,
         Some(Stage::Ready) => (*own == Stage::Pending).then_some(Stage::Ready),
-        // The owner may still be taking it, and data on disk must always have a record.
+        // The owner may still be taking the snapshot, and data on disk must always have a record.
         Some(Stage::Deleting) if *own == Stage::Pending => None,
         Some(Stage::Deleting | Stage::Failed { .. }) | None => (*own != Stage::Deleting).then_some(Stage::Deleting),
     }
 }
 
-/// Makes the volumes permanent that were restored for an instance, in the command that completes the instance.
-pub(super) fn restored(state: &mut ClusterState, instance: InstanceId) {
+/// Makes the volumes that were restored for an instance permanent. Called when the instance is first reported as
+/// created.
+pub(super) fn keep_restored_volumes(state: &mut ClusterState, instance: InstanceId) {
     let marked = state.volumes.values().filter(|volume| VOLATILE_RESTORES.of(&volume.config) == Some(instance.0));
     for id in marked.map(|volume| volume.id).collect::<Vec<VolumeId>>() {
         if let Some(volume) = state.volumes.get_mut(&id) {

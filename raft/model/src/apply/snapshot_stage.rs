@@ -8,7 +8,7 @@ use super::{Outcome, exists, not_found};
 use crate::snapshot::{AnySnapshot, Stage};
 use crate::{ClusterState, InstanceId, Rejected, SnapshotId, SnapshotName, VolumeId, volume};
 
-pub(super) fn free_name(state: &ClusterState, volume: VolumeId, name: &SnapshotName) -> Outcome {
+pub(super) fn check_name_free(state: &ClusterState, volume: VolumeId, name: &SnapshotName) -> Outcome {
     if state.snapshots_of_any(volume).any(|snapshot| snapshot.holds_name() && snapshot.name == *name) {
         Err(exists("snapshot", name))
     } else {
@@ -16,19 +16,20 @@ pub(super) fn free_name(state: &ClusterState, volume: VolumeId, name: &SnapshotN
     }
 }
 
-/// Records the owner's result for a requested snapshot or backup. One that was marked for deletion meanwhile stays marked.
-pub(super) fn settle(state: &mut ClusterState, key: Key, stage: Stage, size: u64) {
-    if !backup::settle(state, key, &stage)
+/// Records the owner's result for a requested snapshot or backup, unless it was marked for deletion meanwhile.
+pub(super) fn record_result(state: &mut ClusterState, key: Key, stage: Stage, size: u64) {
+    if !backup::record_result(state, key, &stage)
         && let Some(snapshot) = state.snapshot_mut(key).filter(|snapshot| snapshot.stage == Stage::Pending)
     {
-        (snapshot.stage, snapshot.size) = (stage, size);
+        snapshot.stage = stage;
+        snapshot.size = size;
     }
 }
 
 /// Marks a snapshot for deletion by its owner.
 pub(super) fn delete(state: &mut ClusterState, key: Key) -> Outcome {
     let (volume, id) = key;
-    super::copy_source::not_a_source(state, volume, Some(id))?;
+    super::copy_source::check_not_being_copied(state, volume, Some(id))?;
     if let Some(mover) = state.moving_with(volume) {
         return Err(Rejected::Busy(format!("its storage volume is being moved with instance {}", mover.name)));
     }
@@ -51,7 +52,8 @@ pub(super) fn forget(state: &mut ClusterState, key: Key) {
     }
 }
 
-fn remove(state: &mut ClusterState, (volume, id): Key) {
+fn remove(state: &mut ClusterState, key: Key) {
+    let (volume, id) = key;
     if !state.snapshots.remove(&(InstanceId(volume.0), id)) {
         state.volume_snapshots.remove(&(volume, id));
     }
@@ -72,7 +74,7 @@ pub(super) fn advance(state: &mut ClusterState, volume: VolumeId, next: impl Fn(
     }
 }
 
-/// Settles the snapshots that new content of a volume was to bring or to make obsolete.
+/// Resolves the incoming and the obsolete snapshots of a job that replaces the content of a volume.
 pub(super) fn end_job(state: &mut ClusterState, volume: VolumeId, has_succeeded: bool) {
     advance(state, volume, |_, stage| match stage {
         Stage::Receiving => has_succeeded.then_some(Stage::Ready),
@@ -87,31 +89,31 @@ pub(super) fn forget_lost(state: &mut ClusterState, volume: VolumeId, kept: &BTr
 }
 
 /// Describes the invariants of snapshots that the state violates.
-pub(super) fn broken(state: &ClusterState, broken: &mut Vec<String>) {
+pub(super) fn check_invariants(state: &ClusterState, violations: &mut Vec<String>) {
     let mut names = BTreeSet::new();
     for snapshot in state.all_snapshots() {
         let name = &snapshot.name;
         let is_found = state.snapshot((snapshot.volume, snapshot.id)).is_some_and(|at| std::ptr::addr_eq(at, snapshot));
         if !is_found || state.snapshot_tombstones.contains_key(&snapshot.id) {
-            broken.push(format!("snapshot {name} is stored under another id, or has a tombstone"));
+            violations.push(format!("snapshot {name} is stored under another id, or has a tombstone"));
         }
         let Some(volume) = state.volume(snapshot.volume) else {
-            broken.push(format!("snapshot {name} is of a volume that does not exist"));
+            violations.push(format!("snapshot {name} is of a volume that does not exist"));
             continue;
         };
         if snapshot.holds_name() && !names.insert((volume.id, name)) {
-            broken.push(format!("two snapshots of {volume} are called {name}"));
+            violations.push(format!("two snapshots of {volume} are called {name}"));
         }
         let is_complete =
             volume.stage() == volume::Stage::Ready && volume.job().is_none_or(|job| job.restores().is_some());
         if is_complete && matches!(snapshot.stage, Stage::Receiving | Stage::Former) {
-            broken.push(format!("snapshot {name} waits for new content, but {volume} expects none"));
+            violations.push(format!("snapshot {name} waits for new content, but {volume} expects none"));
         }
     }
     for volume in state.ready_volumes() {
         let restored = volume.job().and_then(|job| job.restores());
         if restored.is_some_and(|id| !state.snapshot((volume.id, id)).is_some_and(AnySnapshot::is_ready)) {
-            broken.push(format!("{volume} is being restored from a snapshot that is not ready"));
+            violations.push(format!("{volume} is being restored from a snapshot that is not ready"));
         }
     }
 }

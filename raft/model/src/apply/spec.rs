@@ -1,6 +1,6 @@
 //! Specs of instances, and the devices in them and in profiles.
 
-use super::address::settle;
+use super::address::update_for_instance;
 use super::lookup::find;
 use super::{Outcome, evacuation_mark, invalid, not_found};
 use crate::device::{self, Reference};
@@ -10,8 +10,7 @@ use crate::level::LEVEL_9;
 use crate::network::{Network, nic, port};
 use crate::{ClusterState, ProjectName};
 
-/// Checks that the profiles, networks and pools in the spec exist, and that there is one root disk: without it, the
-/// data would have no place.
+/// Checks that the profiles, networks and pools in the spec exist, and that there is exactly one root disk.
 pub(super) fn check_spec(state: &ClusterState, project: &ProjectName, spec: &Spec) -> Outcome {
     for profile in &spec.profiles {
         if state.profile_of(project, profile).is_none() {
@@ -58,12 +57,12 @@ pub(super) fn check_devices(state: &ClusterState, project: &ProjectName, devices
             }
         }
         if let Some(disk) = device.volume() {
-            super::volume::fits(state, project, disk).map_err(refused)?;
+            super::volume::check_disk(state, project, disk).map_err(refused)?;
         }
         if let Some(nic) = device.nic() {
             match nic.network().and_then(|network| state.network_of(project, network)) {
-                Some(network) => nic::on(state, network, properties, nic),
-                None => nic::unmanaged(state, project, properties, nic),
+                Some(network) => nic::check_on_network(state, network, properties, nic),
+                None => nic::check_unmanaged(state, project, properties, nic),
             }
             .map_err(refused)?;
         }
@@ -72,7 +71,7 @@ pub(super) fn check_devices(state: &ClusterState, project: &ProjectName, devices
 }
 
 /// Checks that `spec` keeps the kind and the origin of the instance, which an update cannot change.
-pub(super) fn same_nature(found: &Instance, spec: &Spec) -> Outcome {
+pub(super) fn check_same_kind_and_origin(found: &Instance, spec: &Spec) -> Outcome {
     if found.spec.kind == spec.kind && found.spec.origin == spec.origin {
         Ok(())
     } else {
@@ -90,25 +89,25 @@ pub(super) fn keep_volatile(found: &Spec, spec: &Spec) -> Spec {
     spec
 }
 
-/// Removes what was drawn for interfaces that an instance has lost, so that a new one of the same name gets new values.
-/// `then` is the state that it had `before`: a profile may have lost the interface.
-pub(super) fn forget_interfaces(then: &ClusterState, before: &Instance, state: &ClusterState, now: &mut Instance) {
-    // Members of earlier releases keep it, and all members must decide alike.
+/// Removes the generated keys of interfaces that an instance no longer has, so that a new interface of the same name
+/// gets new values. The old state is needed because the interface may have been removed from a profile.
+pub(super) fn forget_interfaces(old_state: &ClusterState, before: &Instance, state: &ClusterState, now: &mut Instance) {
+    // Members of earlier releases keep these keys, and all members must have the same state.
     if state.feature_level < LEVEL_9 {
         return;
     }
     let kept = state.interfaces(&now.project, &now.spec);
-    for lost in then.interfaces(&before.project, &before.spec).difference(&kept) {
+    for lost in old_state.interfaces(&before.project, &before.spec).difference(&kept) {
         for key in keys::instance::of_interface(lost) {
             now.spec.config.remove(&key);
         }
     }
 }
 
-/// Whether an instance keeps its devices, with their addresses. Most updates change other things, and each member applies
-/// them all.
+/// Whether an update leaves the devices and their addresses unchanged, so that their checks can be skipped. That is
+/// true of most updates, and saves time on every member.
 fn has_same_devices(state: &ClusterState, old: &Spec, new: &Spec) -> bool {
-    // Members of earlier releases check each update, and all members must decide alike.
+    // Members of earlier releases check every update, and all members must reach the same result.
     state.feature_level >= LEVEL_9
         && old.devices == new.devices
         && old.profiles == new.profiles
@@ -121,7 +120,7 @@ fn volatile(spec: &Spec) -> impl Iterator<Item = (&String, &String)> {
 
 /// Replaces the spec of `found`, if the instance can use the new one without being moved.
 pub(super) fn replace_spec(state: &mut ClusterState, found: &Instance, spec: &Spec) -> Outcome {
-    same_nature(found, spec)?;
+    check_same_kind_and_origin(found, spec)?;
     let mut kept = keep_volatile(&found.spec, spec);
     if !has_same_devices(state, &found.spec, &kept) {
         let mut changed = Instance { spec: kept, ..found.clone() };
@@ -131,25 +130,25 @@ pub(super) fn replace_spec(state: &mut ClusterState, found: &Instance, spec: &Sp
         if old != new {
             return Err(invalid("devices", "the root disk's pool cannot be changed by an update: move the instance"));
         }
-        super::volume::usable(state, &changed, found.may_run())?;
+        super::volume::check_usable(state, &changed, found.may_run())?;
         forget_interfaces(state, found, state, &mut changed);
-        settle(state, &changed)?;
+        update_for_instance(state, &changed)?;
         kept = changed.spec;
     }
     let mut instance = find(state, found.id)?;
     instance.spec = kept;
     instance.generation = instance.generation.next();
     drop(instance);
-    evacuation_mark::remark(state, found.id)
+    evacuation_mark::update_mark(state, found.id)
 }
 
 /// Checks the objects that `devices` refer to, and returns the number of root disks.
-pub(super) fn broken_devices(
+pub(super) fn check_device_invariants(
     state: &ClusterState,
     owner: &str,
     project: &ProjectName,
     devices: &Devices,
-    broken: &mut Vec<String>,
+    violations: &mut Vec<String>,
 ) -> usize {
     let mut roots = 0;
     for (name, properties) in devices {
@@ -159,9 +158,9 @@ pub(super) fn broken_devices(
                 // Volumes are lost with a member that is removed by force, and recovered with its pools.
                 let references = device.references().into_iter().filter(|r| !matches!(r, Reference::Volume(..)));
                 let missing = references.filter(|reference| !state.has(project, *reference));
-                broken.extend(missing.map(|missing| format!("{owner} refers to {missing}, which does not exist")));
+                violations.extend(missing.map(|missing| format!("{owner} refers to {missing}, which does not exist")));
             }
-            Err(error) => broken.push(format!("{owner} has device {name}, which cannot be read: {error}")),
+            Err(error) => violations.push(format!("{owner} has device {name}, which cannot be read: {error}")),
         }
     }
     roots
@@ -171,12 +170,12 @@ pub(super) fn broken_devices(
 ///
 /// # Errors
 /// Refuses the change if it invalidates an address that a user fixed.
-pub(super) fn resettle(state: &mut ClusterState, network: &Network) -> Outcome {
+pub(super) fn update_addresses_on_network(state: &mut ClusterState, network: &Network) -> Outcome {
     let on_it = |i: &&Instance| port::of(state, i).iter().any(|p| p.network.is(network));
     let users: Vec<Instance> = state.instances.values().filter(on_it).cloned().collect();
     for user in users {
         check_spec(state, &user.project, &user.spec)?;
-        settle(state, &user)?;
+        update_for_instance(state, &user)?;
     }
     Ok(())
 }

@@ -2,15 +2,15 @@
 
 use std::collections::BTreeSet;
 
-use super::lookup::alive;
+use super::lookup::find_active;
 use super::{Outcome, not_found};
 use crate::{ClusterState, InstanceId, NodeId, Rejected};
 
 /// Sets the members that keep a copy of an instance, as the leader has chosen them.
 pub(super) fn set(state: &mut ClusterState, id: InstanceId, nodes: &BTreeSet<NodeId>) -> Outcome {
-    let found = alive(state, id)?;
-    if let Some(stranger) = nodes.iter().find(|node| !state.members.contains_key(*node)) {
-        return Err(not_found("member", stranger));
+    let found = find_active(state, id)?;
+    if let Some(unknown_member) = nodes.iter().find(|node| !state.members.contains_key(*node)) {
+        return Err(not_found("member", unknown_member));
     }
     match found.placement.owner() {
         Some((owner, _)) if !nodes.contains(&owner) => {}
@@ -24,8 +24,8 @@ pub(super) fn set(state: &mut ClusterState, id: InstanceId, nodes: &BTreeSet<Nod
     Ok(())
 }
 
-/// A member no longer keeps a copy of an instance, for example because it is now the owner.
-pub(super) fn end(state: &mut ClusterState, id: InstanceId, node: NodeId) {
+/// Records that a member no longer keeps a standby copy of an instance, for example because it is now the owner.
+pub(super) fn remove_copy(state: &mut ClusterState, id: InstanceId, node: NodeId) {
     let Some(nodes) = state.standbys.get_mut(&id) else { return };
     nodes.remove(&node);
     if nodes.is_empty() {
@@ -33,19 +33,19 @@ pub(super) fn end(state: &mut ClusterState, id: InstanceId, node: NodeId) {
     }
 }
 
-/// A member that is being removed keeps no copies.
-pub(super) fn end_all(state: &mut ClusterState, node: NodeId) {
+/// Drops all standby copies of a member that is being removed.
+pub(super) fn remove_copies_on(state: &mut ClusterState, node: NodeId) {
     for id in state.standbys_on(node).collect::<Vec<_>>() {
-        end(state, id, node);
+        remove_copy(state, id, node);
     }
 }
 
-pub(super) fn broken(state: &ClusterState, broken: &mut Vec<String>) {
+pub(super) fn check_invariants(state: &ClusterState, violations: &mut Vec<String>) {
     for (id, nodes) in state.standbys.iter() {
         let owner = state.instances.get(id).and_then(|instance| instance.placement.owner());
         let is_apart = owner.is_some_and(|(owner, _)| !nodes.contains(&owner));
         if !is_apart || nodes.is_empty() || !nodes.iter().all(|node| state.members.contains_key(node)) {
-            broken.push(format!("members {nodes:?} keep copies of instance {id}, and cannot"));
+            violations.push(format!("members {nodes:?} keep copies of instance {id}, and cannot"));
         }
     }
 }

@@ -9,9 +9,9 @@ pub(super) mod shared;
 mod snapshot;
 mod user;
 
-use super::lookup::{add_tombstone, available};
+use super::lookup::{add_tombstone, find_available_volume};
 use super::{Outcome, copy_source, exists, expect_generation, invalid, not_found};
-use crate::change::{Change, Held, Scope, Section};
+use crate::change::{Change, ProjectObject, Scope, Section};
 use crate::command::VolumeCommand;
 use crate::instance::Config;
 use crate::keys::volume::SNAPSHOTS_SCHEDULE;
@@ -20,26 +20,26 @@ use crate::snapshot::{Snapshot, VolumeSpec};
 use crate::volume::{COLLECTION, Content, CustomVolume, FEATURE, JobRecord, Origin, Stage, size};
 use crate::{ClusterState, Generation, NodeId, PoolName, ProjectName, Rejected, VolumeId, VolumeName};
 
-pub(super) use user::{fits, keeps, usable};
+pub(super) use user::{check_disk, check_none_left_behind, check_usable};
 
 impl Change for VolumeCommand {
     fn apply(&self, state: &mut ClusterState) -> Outcome {
         match self {
             VolumeCommand::Create { volume, snapshots } => create(state, volume, snapshots),
             VolumeCommand::Update { id, expect, description, config } => {
-                update(state, *id, *expect, (description, config))
+                update(state, *id, *expect, description, config)
             }
             VolumeCommand::Rename { id, name } => rename(state, *id, name),
             VolumeCommand::Begin { id, work, snapshots, obsolete } => job::begin(state, *id, work, snapshots, obsolete),
             VolumeCommand::Delete { id } => delete(state, *id),
             VolumeCommand::AddSnapshot(snapshot) => snapshot::add(state, snapshot),
             VolumeCommand::UpdateSnapshot { volume, id, name, description, expires_at } => {
-                snapshot::update(state, (*volume, *id), name, (description, *expires_at))
+                snapshot::update(state, (*volume, *id), name, description, *expires_at)
             }
             VolumeCommand::DeleteSnapshot { id, .. } if state.snapshot_tombstones.contains_key(id) => Ok(()),
             VolumeCommand::DeleteSnapshot { volume, id } => super::snapshot_stage::delete(state, (*volume, *id)),
             VolumeCommand::Report { id, epoch, report } => report::accept(state, *id, *epoch, report),
-            VolumeCommand::Hand { id, epoch, to } => shared::hand(state, *id, *epoch, *to),
+            VolumeCommand::Hand { id, epoch, to } => shared::hand_over(state, *id, *epoch, *to),
         }
     }
 
@@ -81,42 +81,42 @@ impl Change for VolumeCommand {
         }
     }
 
-    fn held(state: &ClusterState, project: &ProjectName) -> Vec<Held<Self>> {
-        let held = |volume: &CustomVolume| Held {
+    fn project_objects(state: &ClusterState, project: &ProjectName) -> Vec<ProjectObject<Self>> {
+        let to_object = |volume: &CustomVolume| ProjectObject {
             section: Section::Volumes,
             what: "storage volume",
             collection: COLLECTION,
             name: volume.path(),
             removal: Some(VolumeCommand::Delete { id: volume.id }),
         };
-        state.volumes.values().filter(|v| v.project == *project && v.holds_name()).map(held).collect()
+        state.volumes.values().filter(|v| v.project == *project && v.holds_name()).map(to_object).collect()
     }
 
-    fn broken(state: &ClusterState, broken: &mut Vec<String>) {
+    fn check_invariants(state: &ClusterState, violations: &mut Vec<String>) {
         let named = state.volumes.values().filter(|volume| volume.holds_name()).count();
         if named != state.volume_names.len() {
-            broken.push("the index of names does not match the storage volumes".into());
+            violations.push("the index of names does not match the storage volumes".into());
         }
         for (id, volume) in state.volumes.iter() {
             let name = &volume.name;
             if volume.holds_name() && state.volume_names.get(&key(volume)) != Some(id) {
-                broken.push(format!("storage volume {id} is not found by its name {name}"));
+                violations.push(format!("storage volume {id} is not found by its name {name}"));
             }
             if state.volume_tombstones.contains_key(id) {
-                broken.push(format!("storage volume {name} is said to be gone"));
+                violations.push(format!("storage volume {name} is said to be gone"));
             }
             if !state.pools.contains_key(&volume.pool) || !state.members.contains_key(&volume.owner) {
-                broken.push(format!("storage volume {name} is in a pool or on a member that does not exist"));
+                violations.push(format!("storage volume {name} is in a pool or on a member that does not exist"));
             }
             let has_project = state.projects.contains_key(&volume.project);
             if volume.holds_name() && !(has_project && state.volume_project(&volume.project) == volume.project) {
-                broken.push(format!("storage volume {name} is in a project that has none of its own"));
+                violations.push(format!("storage volume {name} is in a project that has none of its own"));
             }
         }
 
-        user::check(state, broken);
-        attached_move::broken(state, broken);
-        shared::broken(state, broken);
+        user::check(state, violations);
+        attached_move::check_invariants(state, violations);
+        shared::check_invariants(state, violations);
     }
 }
 
@@ -131,7 +131,7 @@ fn find(state: &mut ClusterState, id: VolumeId) -> Result<&mut CustomVolume, Rej
 
 fn create(state: &mut ClusterState, volume: &CustomVolume, snapshots: &[Snapshot<VolumeSpec>]) -> Outcome {
     if let Some(same) = state.volumes.get(&volume.id) {
-        // The proposer retries because the first reply was lost. Only what never changes shows that it is the same.
+        // The proposer retries because the first reply was lost. Only immutable fields identify the same volume.
         return if (same.owner, same.created_at) == (volume.owner, volume.created_at) {
             Ok(())
         } else {
@@ -155,7 +155,7 @@ fn create(state: &mut ClusterState, volume: &CustomVolume, snapshots: &[Snapshot
     if !state.members.contains_key(&volume.owner) {
         return Err(not_found("member", volume.owner));
     }
-    free_name(state, volume)?;
+    check_name_free(state, volume)?;
     check_config(state, &volume.config)?;
     match &volume.origin {
         Origin::Copy(copy) => copy::check(state, volume, copy, snapshots)?,
@@ -163,24 +163,24 @@ fn create(state: &mut ClusterState, volume: &CustomVolume, snapshots: &[Snapshot
         Origin::Empty | Origin::External | Origin::Recovered | Origin::Abandoned => {}
     }
     let incoming = snapshot::incoming(state, volume.id, snapshots)?;
-    let fresh =
+    let new_volume =
         CustomVolume { generation: Generation(1), stage: Stage::Pending, job: JobRecord::default(), ..volume.clone() };
     let mut after = state.clone();
-    if after.lost_volumes.remove(&fresh.id) {
-        after.volume_tombstones.remove(&fresh.id);
+    if after.lost_volumes.remove(&new_volume.id) {
+        after.volume_tombstones.remove(&new_volume.id);
     }
-    after.volume_names.insert(key(&fresh), fresh.id);
-    after.volumes.insert(fresh.id, fresh);
+    after.volume_names.insert(key(&new_volume), new_volume.id);
+    after.volumes.insert(new_volume.id, new_volume);
     snapshot::insert(&mut after, incoming);
     // If it will replace another volume, the users of that volume must be able to use it.
     let mut complete = after.clone();
     copy::complete(&mut complete, volume.id)?;
-    // A discovered volume need not be created, so an owner that cannot reach it now does not abandon it.
+    // A discovered volume is ready at once, so that an owner that cannot reach it now does not mark it as failed.
     *state = if volume.origin.is_found() { complete } else { after };
     Ok(())
 }
 
-fn free_name(state: &ClusterState, volume: &CustomVolume) -> Outcome {
+fn check_name_free(state: &ClusterState, volume: &CustomVolume) -> Outcome {
     let CustomVolume { pool, project, name, .. } = volume;
     let is_taken_anywhere = state.is_shared_pool(pool) && state.volumes_named(pool, project, name).next().is_some();
     if is_taken_anywhere || state.volume_names.contains_key(&key(volume)) || state.has_namesake(volume.owner, volume) {
@@ -200,9 +200,10 @@ fn update(
     state: &mut ClusterState,
     id: VolumeId,
     expect: Option<Generation>,
-    (description, config): (&String, &Config),
+    description: &str,
+    config: &Config,
 ) -> Outcome {
-    let found = available(state, id)?;
+    let found = find_available_volume(state, id)?;
     expect_generation("storage volume", expect, found.generation)?;
     check_config(state, config)?;
     let refused = |why: &str| Err(invalid("config.size", why));
@@ -226,32 +227,32 @@ fn update(
         Content::Block | Content::Iso => {}
     }
     let changed = CustomVolume {
-        description: description.clone(),
+        description: description.to_owned(),
         config: config.clone(),
         generation: found.generation.next(),
         ..found
     };
-    user::may_share(state, &changed, None)?;
-    // Running guests get a larger disk at once.
+    user::check_sharing(state, &changed, None)?;
+    // Wake the agents of the instances, so that running guests get the larger disk at once.
     let users: Vec<_> = state.instances_with(&changed).map(|user| user.id).collect();
     users.into_iter().for_each(|user| state.instances.touch(user));
     *find(state, id)? = changed;
     Ok(())
 }
 
-/// Renames a volume, also in the devices of those who use it.
+/// Renames a volume, and updates the devices of the instances and profiles that use it.
 fn rename(state: &mut ClusterState, id: VolumeId, name: &VolumeName) -> Outcome {
-    let found = available(state, id)?;
+    let found = find_available_volume(state, id)?;
     if found.name == *name {
         return Ok(());
     }
     let renamed = CustomVolume { name: name.clone(), generation: found.generation.next(), ..found.clone() };
-    free_name(state, &renamed)?;
+    check_name_free(state, &renamed)?;
     let mut after = state.clone();
     after.volume_names.remove(&key(&found));
     after.volume_names.insert(key(&renamed), id);
     after.volumes.insert(id, renamed.clone());
-    user::follow(&mut after, &found, &renamed)?;
+    user::redirect_users(&mut after, &found, &renamed)?;
     *state = after;
     Ok(())
 }
@@ -263,19 +264,19 @@ fn delete(state: &mut ClusterState, id: VolumeId) -> Outcome {
     if volume.stage == Stage::Deleting {
         return Ok(());
     }
-    // Nobody can use one that was never made, even if devices have its name: they mean that of another member.
+    // A volume whose creation failed has no users: devices with its name refer to a volume on another member.
     let was_made = !matches!(volume.stage, Stage::Failed { .. });
     let has_users = || state.instances_with(volume).next().is_some() || state.profiles_with(volume).next().is_some();
     if was_made && has_users() {
         return Err(Rejected::Busy("The storage volume is still in use".into()));
     }
-    copy_source::not_a_source(state, id, None)?;
-    doom(state, id);
+    copy_source::check_not_being_copied(state, id, None)?;
+    mark_for_deletion(state, id);
     Ok(())
 }
 
-/// Hands a volume to its owner for removal. Its name is free from now on.
-fn doom(state: &mut ClusterState, id: VolumeId) {
+/// Marks a volume for removal by its owner. Its name is free from now on.
+fn mark_for_deletion(state: &mut ClusterState, id: VolumeId) {
     // A volume that is already being deleted may share its name with a new one.
     if let Some(volume) = state.volumes.get_mut(&id).filter(|volume| volume.holds_name()) {
         volume.stage = Stage::Deleting;
@@ -286,7 +287,7 @@ fn doom(state: &mut ClusterState, id: VolumeId) {
 
 /// Removes a volume permanently.
 pub(super) fn remove(state: &mut ClusterState, id: VolumeId) {
-    doom(state, id);
+    mark_for_deletion(state, id);
     state.volumes.remove(&id);
     state.volume_moves.remove(&id);
     state.abandoned_volumes.remove(&id);
@@ -299,7 +300,7 @@ pub(super) fn remove(state: &mut ClusterState, id: VolumeId) {
 }
 
 /// Refuses to change which project's volumes a project uses while it has or uses any.
-pub(super) fn stay(state: &ClusterState, project: &ProjectName, config: &Config) -> Outcome {
+pub(super) fn check_feature_change(state: &ClusterState, project: &ProjectName, config: &Config) -> Outcome {
     if (state.volume_project(project) == *project) == crate::volume::has(project, config) {
         return Ok(());
     }

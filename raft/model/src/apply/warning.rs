@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use super::{Outcome, exists, invalid, not_found};
-use crate::change::{Change, Held};
+use crate::change::{Change, ProjectObject};
 use crate::command::WarningCommand;
 use crate::warning::{Cause, Status, Warning};
 use crate::{ClusterState, ProjectName, Rejected, Timestamp, WarningId};
@@ -42,15 +42,15 @@ impl Change for WarningCommand {
         }
     }
 
-    fn held(_: &ClusterState, _: &ProjectName) -> Vec<Held<Self>> {
+    fn project_objects(_: &ClusterState, _: &ProjectName) -> Vec<ProjectObject<Self>> {
         Vec::new()
     }
 
-    fn broken(state: &ClusterState, broken: &mut Vec<String>) {
+    fn check_invariants(state: &ClusterState, violations: &mut Vec<String>) {
         let mut causes = BTreeSet::new();
         for (id, warning) in state.warnings.iter() {
             if *id != warning.id || !causes.insert(&warning.cause) {
-                broken.push(format!("warning {id} is kept under another id, or twice"));
+                violations.push(format!("warning {id} is kept under another id, or twice"));
             }
         }
     }
@@ -61,11 +61,11 @@ fn find(state: &mut ClusterState, id: WarningId) -> Result<&mut Warning, Rejecte
 }
 
 fn raise(state: &mut ClusterState, id: WarningId, cause: &Cause, message: &str, at: Timestamp) -> Outcome {
-    let held = state.warnings.values().find(|w| w.cause == *cause).map(|w| w.id);
-    match held {
+    let existing = state.warnings.values().find(|w| w.cause == *cause).map(|w| w.id);
+    match existing {
         // Two producers reported the same problem around a change of leader: the second report adds nothing.
-        Some(held) => {
-            let warning = find(state, held)?;
+        Some(existing) => {
+            let warning = find(state, existing)?;
             if warning.status != Status::Resolved && warning.message == message {
                 return Ok(());
             }

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use super::{Outcome, invalid, next_generation, not_found};
-use crate::change::{Change, Held, Scope, Section};
+use crate::change::{Change, ProjectObject, Scope, Section};
 use crate::command::{Expect, ZoneCommand};
 use crate::level::LEVEL_9;
 use crate::network::zone::{self, Record, Zone};
@@ -57,21 +57,21 @@ impl Change for ZoneCommand {
         }
     }
 
-    fn held(state: &ClusterState, project: &ProjectName) -> Vec<Held<Self>> {
-        let held = |zone: &Zone| Held {
+    fn project_objects(state: &ClusterState, project: &ProjectName) -> Vec<ProjectObject<Self>> {
+        let to_object = |zone: &Zone| ProjectObject {
             section: Section::Zones,
             what: WHAT,
             collection: "network-zones",
             name: zone.name.to_string(),
             removal: Some(ZoneCommand::Remove(zone.name.clone())),
         };
-        state.zones.values().filter(|zone| zone.project == *project).map(held).collect()
+        state.zones.values().filter(|zone| zone.project == *project).map(to_object).collect()
     }
 
-    fn broken(state: &ClusterState, broken: &mut Vec<String>) {
+    fn check_invariants(state: &ClusterState, violations: &mut Vec<String>) {
         for zone in state.zones.values() {
             if let Err(why) = check(state, zone) {
-                broken.push(format!("network zone {} may not be as it is: {why}", zone.name));
+                violations.push(format!("network zone {} may not be as it is: {why}", zone.name));
             }
         }
     }
@@ -109,7 +109,11 @@ fn check(state: &ClusterState, zone: &Zone) -> Outcome {
 }
 
 /// Refuses to disable a project's own zones while it has any.
-pub(super) fn stay(state: &ClusterState, project: &ProjectName, config: &BTreeMap<String, String>) -> Outcome {
+pub(super) fn check_feature_change(
+    state: &ClusterState,
+    project: &ProjectName,
+    config: &BTreeMap<String, String>,
+) -> Outcome {
     let own = *project == ProjectName::default_project() || zone::FEATURE.of(config);
     match state.zones.values().find(|zone| zone.project == *project) {
         Some(zone) if !own => Err(Rejected::Busy(format!(

@@ -27,7 +27,7 @@ enum Token<'de> {
 
 impl Token<'_> {
     fn instead_of(self, expected: &str) -> DecodeError {
-        // Without the content of strings: they may be secrets.
+        // The content of strings is left out of the message, because it may be secret.
         let found = match self {
             Token::Nil => Unexpected::Unit,
             Token::Bool(value) => Unexpected::Bool(value),
@@ -143,7 +143,8 @@ impl<'de> Reader<'de> {
         Ok(Elements { reader: self, left })
     }
 
-    /// A variant is its name if it has no content, and otherwise a map from its name to the content.
+    /// Returns the name of an enum variant, and whether content follows. A variant without content is encoded as its
+    /// name, and any other as a map from its name to the content.
     fn variant(&mut self) -> Result<(&'de str, bool)> {
         match self.token()? {
             Token::Text(name) => Ok((name, false)),

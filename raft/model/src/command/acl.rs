@@ -1,4 +1,4 @@
-//! Network access control lists.
+//! Commands that change network access control lists.
 
 use serde::{Deserialize, Serialize};
 
@@ -6,7 +6,6 @@ use super::Expect;
 use crate::acl::Acl;
 use crate::{AclKey, AclName};
 
-/// Access control lists of networks.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum AclCommand {
     Put { acl: Box<Acl>, expect: Expect },

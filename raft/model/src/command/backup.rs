@@ -1,11 +1,11 @@
-//! Backups.
+//! Commands that change backups of instances and storage volumes.
 
 use serde::{Deserialize, Serialize};
 
 use crate::backup::Options;
 use crate::{BackupName, SnapshotId, Timestamp, VolumeId};
 
-/// Backups of instances and storage volumes. All are level 9. Their owners report on them as on any other snapshot.
+/// All variants need feature level 9. Owners report the progress of a backup with the commands for snapshots.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum BackupCommand {
     /// Requests a backup of the volume as it is when this command is applied. The proposer generates the id.
@@ -30,7 +30,7 @@ pub enum BackupCommand {
 }
 
 impl BackupCommand {
-    /// Returns the volume that this is about.
+    /// Returns the volume that the backup belongs to.
     pub(crate) fn volume(&self) -> VolumeId {
         match self {
             BackupCommand::Create { volume, .. }

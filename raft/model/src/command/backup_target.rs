@@ -6,7 +6,7 @@ use crate::backup_target::{BackupTarget, Contents, Verified};
 use crate::generation::Expect;
 use crate::{BackupTargetName, SnapshotId, Timestamp, VolumeId};
 
-/// Backup targets. Of level 9, unless they say otherwise.
+/// Commands for backup targets. They need feature level 9, unless noted.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum BackupTargetCommand {
     Put {
@@ -14,7 +14,7 @@ pub enum BackupTargetCommand {
         backup_target: Box<BackupTarget>,
         expect: Expect,
     },
-    /// What the target holds stays there.
+    /// Removes the target's record. The backups that are stored in the target remain.
     Remove(BackupTargetName),
     /// Requests a backup of the volume as it is when this command is applied. The proposer generates the id, which is also
     /// that of the snapshot. From level 10, the backup of an instance includes its storage volumes.
@@ -34,7 +34,7 @@ pub enum BackupTargetCommand {
         at: Timestamp,
         failed: Option<String>,
     },
-    /// A backup was restored to see whether it can be.
+    /// Records the result of a trial restore.
     Verified {
         #[serde(rename = "vault")]
         backup_target: BackupTargetName,
@@ -43,8 +43,8 @@ pub enum BackupTargetCommand {
         #[serde(default, skip_serializing_if = "Option::is_none")]
         series: Option<VolumeId>,
     },
-    /// Level 11: the volume's owner has read its series in the target. Without `contents`, the series has changed there, and
-    /// the owner reads it again.
+    /// Level 11: records what the volume's owner found when it checked its series in the target. `None` for `contents`
+    /// means that the series has changed in the target, and makes the owner check it again.
     Checked {
         #[serde(rename = "vault")]
         backup_target: BackupTargetName,

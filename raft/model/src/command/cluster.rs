@@ -1,4 +1,4 @@
-//! The cluster as a whole.
+//! Commands that change the cluster as a whole: its configuration, feature level and certificates.
 
 use std::collections::BTreeMap;
 
@@ -9,7 +9,6 @@ use crate::member::Member;
 use crate::secrets::{Secrets, WebCertificate};
 use crate::{Generation, NodeId, Timestamp};
 
-/// The cluster as a whole.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ClusterCommand {
     /// First command of every cluster: sets its keys, its first member, and the default project and profile.
@@ -26,7 +25,7 @@ pub enum ClusterCommand {
     SetAcmeChallenge(Option<WebCertificate>),
     /// Begins to replace the cluster's CA with this one.
     BeginCaRotation(Authority),
-    /// A member has reached a stage of that.
+    /// A member has reached a stage of the CA rotation.
     ReportCaRotation { member: NodeId, progress: Progress },
 }
 

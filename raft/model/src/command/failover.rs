@@ -1,4 +1,4 @@
-//! Failover.
+//! Commands that fail instances over to other members.
 
 use std::collections::BTreeSet;
 
@@ -8,24 +8,24 @@ use crate::failover::Round;
 use crate::member::PlannedMembers;
 use crate::{Epoch, InstanceId, NodeId, SnapshotId, Timestamp};
 
-/// Failover of instances to their standby copies. All of level 9.
+/// All variants need feature level 9.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum FailoverCommand {
-    /// The leader begins a round of decisions. Those of earlier rounds are refused from now on.
+    /// The leader begins a round of failover decisions. Decisions of earlier rounds are refused from now on.
     Begin {
         round: Round,
-        /// Longest lease that it will grant, in milliseconds. The state keeps a former leader's longer one until the
-        /// leader of the same term has recorded a shorter one.
+        /// Longest lease that the leader will grant, in milliseconds. The first round of a term cannot lower the stored
+        /// value, because leases of the former leader may still be running; a later round can.
         lease_ms: u64,
     },
-    /// Whether the owner terminates the guest when its lease ends. Only then may others take over the instance
-    /// automatically.
+    /// Sets whether the owner terminates the guest when its lease ends. Only then may another member take over the
+    /// instance automatically.
     Guard { id: InstanceId, epoch: Epoch, on: bool },
-    /// An operator says that an offline member is off.
+    /// An operator declares that an offline member is powered off.
     Fence {
         node: NodeId,
         at: Timestamp,
-        /// Level 11.
+        /// Level 11: the members to which a confirmed plan moves the instances.
         #[serde(default, skip_serializing_if = "PlannedMembers::is_empty")]
         planned: PlannedMembers,
     },

@@ -1,11 +1,10 @@
-//! Certificates and tokens.
+//! Commands that change trusted certificates and one-time tokens.
 
 use serde::{Deserialize, Serialize};
 
 use crate::identity::{Certificate, Token};
 use crate::{Fingerprint, Timestamp, TokenId};
 
-/// Certificates and tokens.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum IdentityCommand {
     AddToken(Token),
@@ -31,7 +30,7 @@ pub enum IdentityCommand {
         /// PEM.
         certificate: String,
     },
-    /// Level 11: gives an expiry to the tokens that have none, as those of release 0.1.0.
+    /// Level 11: sets an expiry on tokens that have none, such as those that release 0.1.0 created.
     LimitTokens {
         expires_at: Timestamp,
     },

@@ -1,4 +1,4 @@
-//! Images and their aliases.
+//! Commands that change images and their aliases.
 
 use std::collections::BTreeMap;
 
@@ -7,7 +7,6 @@ use serde::{Deserialize, Serialize};
 use crate::image::{Alias, Edit, Image};
 use crate::{AliasKey, AliasName, Fingerprint, ImageKey, NodeId, Timestamp};
 
-/// Images and aliases.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ImageCommand {
     Add(Box<Image>),

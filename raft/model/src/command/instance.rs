@@ -1,4 +1,4 @@
-//! Instances.
+//! Commands that change instances.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -19,7 +19,6 @@ pub struct EvacuationStep {
     pub at: Timestamp,
 }
 
-/// Instances.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum InstanceCommand {
     /// The proposer generates the id, so a repeated proposal is harmless.
@@ -138,7 +137,7 @@ pub enum InstanceCommand {
         /// Snapshots that arrive with the content.
         snapshots: Vec<Snapshot>,
     },
-    /// Level 9: gives an instance the present content of another one, in place. It must be stopped.
+    /// Level 9: overwrites a stopped instance with the current content of another one.
     Refresh {
         id: InstanceId,
         /// What to copy, including only the snapshots that the instance does not have.
@@ -148,10 +147,10 @@ pub enum InstanceCommand {
         /// Generation of the instance that the request is based on.
         expect: Option<Generation>,
     },
-    /// Level 9: gives an instance content that comes from outside the cluster, in place. It must be stopped.
+    /// Level 9: overwrites a stopped instance with content from outside the cluster.
     Receive {
         id: InstanceId,
-        /// Number of this request: one more than that of the last one.
+        /// Number of this request: one more than the instance's last request.
         request: u64,
         /// Snapshots that arrive with the content.
         snapshots: Vec<Snapshot>,
@@ -171,8 +170,8 @@ pub enum InstanceCommand {
         #[serde(default, skip_serializing_if = "std::ops::Not::not")]
         may_restart: bool,
     },
-    /// Level 9: the next stage of such a move: the target has nearly everything, or the source has stopped or paused
-    /// the guest.
+    /// Level 9: advances a live migration to its next stage: the target has nearly all data, or the source has stopped
+    /// or paused the guest.
     AdvanceMove {
         id: InstanceId,
         target_epoch: Epoch,
@@ -183,7 +182,7 @@ pub enum InstanceCommand {
         id: InstanceId,
         nodes: BTreeSet<NodeId>,
     },
-    /// Level 9: like `SetRun`, for a virtual machine whose memory is saved when it stops, or forgotten when it starts.
+    /// Level 9: like `SetRun`, for a virtual machine whose memory is saved when it stops, or discarded when it starts.
     SetRunAndMemory {
         id: InstanceId,
         intent: Intent,
@@ -196,7 +195,7 @@ pub enum InstanceCommand {
         instance: Box<Instance>,
         node: NodeId,
     },
-    /// Level 10: like `Import`, for content that is in a pool already. No quota refuses it.
+    /// Level 10: like `Import`, for content that is already in a pool. Quotas are not checked.
     Recover {
         instance: Box<Instance>,
         snapshots: Vec<Snapshot>,

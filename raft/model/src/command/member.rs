@@ -1,4 +1,4 @@
-//! Members.
+//! Commands that change members and cluster groups.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -8,7 +8,6 @@ use crate::evacuation::Order;
 use crate::member::{Announcement, Duty, Group, Health, Member, PlannedMembers, Role};
 use crate::{Fingerprint, GroupName, MemberName, NodeId, Timestamp, TokenId};
 
-/// Members and groups.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum MemberCommand {
     /// Redeems `token` and admits `member`, whose id must be the next value of the counter.
@@ -69,7 +68,7 @@ pub enum MemberCommand {
     Order {
         id: NodeId,
         order: Order,
-        /// Level 11.
+        /// Level 11: the members to which a confirmed plan moves the instances.
         #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
         planned: PlannedMembers,
     },

@@ -1,4 +1,4 @@
-//! Networks.
+//! Commands that change networks, with their addresses, forwards, load balancers and peers.
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
@@ -11,7 +11,6 @@ use crate::network::balance::{Balancer, Forward};
 use crate::network::peer::Peer;
 use crate::{Generation, InstanceId, NetworkKey, NetworkName, PeerName};
 
-/// Networks.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum NetworkCommand {
     Add(Network),
@@ -21,8 +20,8 @@ pub enum NetworkCommand {
         description: String,
         config: BTreeMap<String, String>,
     },
-    /// An update after which a bridge spans the cluster. Interfaces keep the addresses that they have `leased`, as far as
-    /// these are unique.
+    /// An update after which a bridge spans the cluster. Interfaces keep their `leased` DHCP addresses, unless these
+    /// are duplicates.
     Span {
         name: NetworkKey,
         expect: Option<Generation>,

@@ -1,4 +1,4 @@
-//! Storage pools.
+//! Commands that change storage pools.
 
 use std::collections::BTreeMap;
 
@@ -7,7 +7,6 @@ use serde::{Deserialize, Serialize};
 use crate::pool::{Pool, PoolStatus};
 use crate::{Generation, NodeId, PoolName};
 
-/// Storage pools.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum PoolCommand {
     Add(Pool),

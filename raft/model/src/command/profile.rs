@@ -1,4 +1,4 @@
-//! Profiles.
+//! Commands that change profiles.
 
 use serde::{Deserialize, Serialize};
 
@@ -6,7 +6,6 @@ use crate::instance::{Config, Devices};
 use crate::profile::Profile;
 use crate::{Generation, ProfileName, ProjectName};
 
-/// Profiles.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ProfileCommand {
     Add(Profile),

@@ -1,4 +1,4 @@
-//! Projects.
+//! Commands that change projects.
 
 use std::collections::BTreeMap;
 
@@ -7,7 +7,6 @@ use serde::{Deserialize, Serialize};
 use crate::project::{Crossing, Project};
 use crate::{Generation, ProjectName};
 
-/// Projects.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ProjectCommand {
     Add(Project),

@@ -1,4 +1,4 @@
-//! Snapshots.
+//! Commands that change snapshots of instances.
 
 use serde::{Deserialize, Serialize};
 
@@ -7,7 +7,6 @@ use crate::snapshot::{Snapshot, Stage, VolumeSpec};
 use crate::volume::{Record, Volume};
 use crate::{Epoch, InstanceId, SnapshotId, SnapshotName, Timestamp};
 
-/// Snapshots of instances.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum SnapshotCommand {
     /// Requests a snapshot of the instance as it is when this command is applied. The proposer generates the id.
@@ -53,7 +52,7 @@ pub enum SnapshotCommand {
         id: SnapshotId,
         epoch: Epoch,
     },
-    /// Level 9: like `Create`, and the snapshot also has the memory of the virtual machine, which must run.
+    /// Level 9: like `Create`, but also saves the memory of the virtual machine, which must be running.
     CreateWithMemory {
         instance: InstanceId,
         id: SnapshotId,
@@ -67,7 +66,8 @@ pub enum SnapshotCommand {
         id: SnapshotId,
         epoch: Epoch,
     },
-    /// Level 10: like `Create`, and each storage volume of the instance gets a snapshot of the same name and moment.
+    /// Level 10: like `Create`, but also takes a simultaneous snapshot of the same name of each attached storage
+    /// volume.
     CreateWithVolumes {
         instance: InstanceId,
         id: SnapshotId,
@@ -78,7 +78,7 @@ pub enum SnapshotCommand {
 }
 
 impl SnapshotCommand {
-    /// Returns the instance whose snapshot this is about.
+    /// Returns the instance that the snapshot belongs to.
     pub(crate) fn instance(&self) -> InstanceId {
         match self {
             SnapshotCommand::Create { instance, .. }

@@ -1,4 +1,4 @@
-//! Storage volumes.
+//! Commands that change storage volumes and their snapshots.
 
 use serde::{Deserialize, Serialize};
 
@@ -7,7 +7,7 @@ use crate::snapshot::{Snapshot, VolumeSpec};
 use crate::volume::{CustomVolume, Report, Work};
 use crate::{Epoch, Generation, NodeId, SnapshotId, SnapshotName, Timestamp, VolumeId, VolumeName};
 
-/// Storage volumes and their snapshots. Level 9, unless noted.
+/// All variants need feature level 9, unless noted.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum VolumeCommand {
     /// The proposer generates the id, so a repeated proposal is harmless.
@@ -27,13 +27,13 @@ pub enum VolumeCommand {
         id: VolumeId,
         name: VolumeName,
     },
-    /// Begins work on the content. Refused while other work is under way.
+    /// Begins a job that replaces the content. Refused while another job is in progress.
     Begin {
         id: VolumeId,
         work: Work,
         /// Snapshots that arrive with the content.
         snapshots: Vec<Snapshot<VolumeSpec>>,
-        /// Level 11: snapshots that are deleted if a refresh succeeds. Their names are free for those that arrive.
+        /// Level 11: snapshots that are deleted if a refresh succeeds. Incoming snapshots may reuse their names.
         #[serde(default, skip_serializing_if = "Vec::is_empty")]
         obsolete: Vec<SnapshotId>,
     },
@@ -55,7 +55,7 @@ pub enum VolumeCommand {
         volume: VolumeId,
         id: SnapshotId,
     },
-    /// What the owner has done.
+    /// Progress report from the owner.
     Report {
         id: VolumeId,
         epoch: Epoch,

@@ -1,11 +1,10 @@
-//! Warnings.
+//! Commands that change warnings.
 
 use serde::{Deserialize, Serialize};
 
 use crate::warning::Cause;
 use crate::{Timestamp, WarningId};
 
-/// Warnings.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum WarningCommand {
     /// Records a problem. `id` is used only if there is no warning with this cause yet.

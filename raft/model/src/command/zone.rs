@@ -1,4 +1,4 @@
-//! Network zones.
+//! Commands that change network zones and their records.
 
 use serde::{Deserialize, Serialize};
 
@@ -6,7 +6,6 @@ use super::Expect;
 use crate::network::zone::{self, Zone};
 use crate::{RecordName, ZoneName};
 
-/// Network zones.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ZoneCommand {
     /// Creates or replaces a zone, except for its records, which stay.

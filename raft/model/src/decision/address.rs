@@ -12,7 +12,7 @@ use crate::network::{NetworkKind, check, eui64, router_mac, subnet};
 use crate::{ClusterState, InstanceId, NetworkKey};
 
 /// Maximum number of addresses that one command assigns.
-const BATCH: usize = 256;
+const MAX_BATCH_SIZE: usize = 256;
 /// Maximum number of addresses to try on an uplink.
 const MAX_TRIES: usize = 1 << 16;
 
@@ -24,15 +24,15 @@ pub fn wanted(state: &ClusterState) -> Vec<NetworkCommand> {
     let mut found = Vec::new();
     for port in port::all(state) {
         let choice = choose(state, &port, &mut free);
-        let held = port.address.filter(|a| port.network.goes_by(&a.network)).map(|a| (a.ipv4, a.ipv6));
-        if held != Some(choice) && (held.is_some() || choice != (None, None)) {
+        let current = port.address.filter(|a| port.network.has_id(&a.network)).map(|a| (a.ipv4, a.ipv6));
+        if current != Some(choice) && (current.is_some() || choice != (None, None)) {
             let (ipv4, ipv6) = choice;
             let instance = port.instance.id;
             let network = port.network.id();
             found.push(Allocation { instance, device: port.device, network, ipv4, ipv6 });
         }
     }
-    commands.extend(found.chunks(BATCH).map(|batch| NetworkCommand::Allocate { addresses: batch.to_vec() }));
+    commands.extend(found.chunks(MAX_BATCH_SIZE).map(|batch| NetworkCommand::Allocate { addresses: batch.to_vec() }));
     commands
 }
 
@@ -40,10 +40,10 @@ pub fn wanted(state: &ClusterState) -> Vec<NetworkCommand> {
 pub fn missing(state: &ClusterState, instance: InstanceId, device: &str) -> Option<String> {
     let instance = state.instances.get(&instance)?;
     let port = port::of(state, instance).into_iter().find(|p| p.device == device)?;
-    let held = port.address.map_or((None, None), |a| (a.ipv4, a.ipv6));
+    let current = port.address.map_or((None, None), |a| (a.ipv4, a.ipv6));
     let shortfall =
         |family: &str| Some(format!("device {device} has no {family} address of network {} yet", port.network.name));
-    match (port.network.subnet4(), port.network.subnet6(), held) {
+    match (port.network.subnet4(), port.network.subnet6(), current) {
         (Some(_), _, (None, _)) => shortfall("IPv4"),
         (_, Some(_), (_, None)) => shortfall("IPv6"),
         _ => None,
@@ -57,11 +57,11 @@ fn choose<'a>(
     free: &mut BTreeMap<NetworkKey, Free<'a>>,
 ) -> (Option<Ipv4Addr>, Option<Ipv6Addr>) {
     let network = port.network;
-    let held = port.address.filter(|a| network.goes_by(&a.network));
-    let v4 = match (network.subnet4(), port.fixed.0, held.and_then(|a| a.ipv4)) {
+    let current = port.address.filter(|a| network.has_id(&a.network));
+    let v4 = match (network.subnet4(), port.fixed.0, current.and_then(|a| a.ipv4)) {
         (None, ..) => None,
         (Some(_), Some(fixed), _) => Some(fixed),
-        (Some(subnet), None, Some(held)) if subnet::usable4(network, subnet, held) => Some(held),
+        (Some(subnet), None, Some(current)) if subnet::usable4(network, subnet, current) => Some(current),
         (Some(subnet), None, _) => free.entry(network.id()).or_insert_with(|| Free::new(network, subnet)).take(state),
     };
     let holder = |address: Ipv6Addr| state.address_holders.get(&(network.id(), IpAddr::V6(address)));
@@ -96,7 +96,7 @@ fn routers(state: &ClusterState) -> Vec<NetworkCommand> {
         if chosen.ipv6.is_none_or(|ip| subnet::router6(uplink, ip).is_err()) {
             let ranges = uplink.ranges(&keys::uplink::IPV6_OVN_RANGES);
             let own = uplink.subnet6().and_then(|net| eui64(net, router_mac(state.cluster_id, network.number)));
-            let own = own.filter(|_| ranges.is_empty());
+            let own = if ranges.is_empty() { own } else { None };
             let all =
                 ranges.into_iter().flat_map(|(a, b)| u128::from(a)..=u128::from(b)).take(MAX_TRIES).map(Ipv6Addr::from);
             let fits = |ip: &Ipv6Addr| subnet::router6(uplink, *ip).is_ok() && free((*ip).into(), &given);

@@ -13,10 +13,10 @@ use crate::warning::{Cause, Kind, Status, Warning};
 use crate::{ClusterState, NodeId, Timestamp, VolumeId, WarningId, traffic};
 
 /// Seconds to keep resolved warnings: one day.
-const KEEP: u64 = 24 * 3600;
-/// Seconds that members have to copy a new image.
-const COPYING: u64 = 300;
-/// What drivers say about a change that a guest gets only when it starts again.
+const RESOLVED_RETENTION_SECS: u64 = 24 * 3600;
+/// Seconds that members have to replicate a new image before a warning is raised.
+const REPLICATION_GRACE_SECS: u64 = 300;
+/// The phrase in a driver's report that marks a change as deferred until the guest restarts.
 const NEXT_START: &str = "at its next start";
 
 /// Returns the problems visible in the replicated state, with their messages. `voters` are the voting members.
@@ -36,7 +36,8 @@ pub fn causes(state: &ClusterState, voters: &[NodeId], at: Timestamp) -> BTreeMa
         }
     }
     for instance in state.instances.values() {
-        let why: Vec<String> = failure(instance).into_iter().chain(fixed::stranded(state, instance)).collect();
+        let why: Vec<String> =
+            failure(instance).into_iter().chain(fixed::unusable_address_warnings(state, instance)).collect();
         if why.is_empty() {
             continue;
         }
@@ -54,17 +55,17 @@ pub fn causes(state: &ClusterState, voters: &[NodeId], at: Timestamp) -> BTreeMa
         let next = "one more failure stops the cluster. Bring back or replace the offline members";
         found.insert(cause, format!("Only {online} voting members answer: {next}"));
     }
-    replicas(state, at, &mut found);
-    backups(state, &mut found);
-    lost_disks(state, &mut found);
-    incomplete_copies(state, &mut found);
-    traffic_limits(state, &mut found);
+    add_image_replicas(state, at, &mut found);
+    add_backup_failures(state, &mut found);
+    add_lost_disks(state, &mut found);
+    add_incomplete_copies(state, &mut found);
+    add_traffic_limits(state, &mut found);
     crate::exposed_keys::warn(state, &mut found);
     found
 }
 
 /// Keeps the warnings about incomplete copies open while their originals exist. The sender resolves them.
-fn incomplete_copies(state: &ClusterState, found: &mut BTreeMap<Cause, String>) {
+fn add_incomplete_copies(state: &ClusterState, found: &mut BTreeMap<Cause, String>) {
     for warning in state.warnings.values() {
         let is_open = warning.cause.kind == Kind::IncompleteCopy && warning.status != Status::Resolved;
         if is_open && state.volume(VolumeId(warning.id.0)).is_some() {
@@ -73,7 +74,7 @@ fn incomplete_copies(state: &ClusterState, found: &mut BTreeMap<Cause, String>) 
     }
 }
 
-fn traffic_limits(state: &ClusterState, found: &mut BTreeMap<Cause, String>) {
+fn add_traffic_limits(state: &ClusterState, found: &mut BTreeMap<Cause, String>) {
     for project in state.projects.values() {
         let effect = match traffic::action(project) {
             None => continue,
@@ -89,8 +90,8 @@ fn traffic_limits(state: &ClusterState, found: &mut BTreeMap<Cause, String>) {
     }
 }
 
-/// Adds the disks that members have kept when others took over their instances. They take up space until a user deletes them.
-fn lost_disks(state: &ClusterState, found: &mut BTreeMap<Cause, String>) {
+/// Adds a warning for each disk that a member has kept after a failover. It takes up space until a user deletes it.
+fn add_lost_disks(state: &ClusterState, found: &mut BTreeMap<Cause, String>) {
     let kept = state.volumes.values().filter(|volume| volume.origin == Origin::Abandoned && volume.holds_name());
     for volume in kept {
         let Some(member) = state.members.get(&volume.owner) else { continue };
@@ -100,7 +101,7 @@ fn lost_disks(state: &ClusterState, found: &mut BTreeMap<Cause, String>) {
         let name = &volume.name;
         let pool = &volume.pool;
         let member = &member.name;
-        let what = original(state, volume).unwrap_or_else(|| "a root disk or volume".into());
+        let what = describe_original(state, volume).unwrap_or_else(|| "a root disk or volume".into());
         let message = format!(
             "Storage volume {name} has {what} as it was on {member} before another member took over: look for \
              missing data, then use `basalt storage volume delete {pool} {name}`"
@@ -109,8 +110,9 @@ fn lost_disks(state: &ClusterState, found: &mut BTreeMap<Cause, String>) {
     }
 }
 
-/// Describes what a kept disk belonged to. Only its name says so, which is ambiguous if an instance and a volume share one.
-fn original(state: &ClusterState, kept: &CustomVolume) -> Option<String> {
+/// Describes the instance or volume that a kept disk belonged to. Only the disk's name shows that, and it is ambiguous
+/// if an instance and a volume have the same name.
+fn describe_original(state: &ClusterState, kept: &CustomVolume) -> Option<String> {
     let (name, _) = kept.name.as_str().rsplit_once("-lost-")?;
     let is_root = state
         .instances
@@ -120,21 +122,21 @@ fn original(state: &ClusterState, kept: &CustomVolume) -> Option<String> {
     let Some(volume) = volumes.find(|one| one.name.as_str() == name) else {
         return is_root.then(|| format!("the root disk of instance {name}"));
     };
-    // The users of this project see the warning, and must not learn of the instances of others.
+    // The users of this project see the warning, and must not learn the names of instances in other projects.
     let user = state.instances_with(volume).find(|user| user.project == kept.project);
     let of = user.map(|user| format!(" of instance {}", user.name)).unwrap_or_default();
     (!is_root).then(|| format!("volume {name}{of}"))
 }
 
-/// Adds scheduled backups that have failed, and those that could not be restored.
-fn backups(state: &ClusterState, found: &mut BTreeMap<Cause, String>) {
+/// Adds warnings for failed scheduled backups and failed trial restores.
+fn add_backup_failures(state: &ClusterState, found: &mut BTreeMap<Cause, String>) {
     for ((volume, backup_target), series) in state.series.iter() {
         let Some(why) = series.last.as_ref().and_then(|run| run.failed.as_ref()) else { continue };
         let Some(volume) = state.volume(*volume) else { continue };
         let project = volume.project();
         let entity = volume.path();
         let cause = Cause { kind: Kind::BackupFailure, project: Some(project.clone()), entity, node: None };
-        // There may be several targets.
+        // Backups of one volume may have failed in several targets, which share one warning.
         let reported = found.entry(cause).or_default();
         let separator = if reported.is_empty() { "" } else { "; " };
         reported.push_str(&format!("{separator}The last backup to {backup_target} has failed: {why}"));
@@ -161,7 +163,7 @@ fn failure(instance: &Instance) -> Option<String> {
         // A running guest has a reason if part of its configuration could not be applied, but also if it refused to
         // stop; the user who requested the stop already got that error.
         (Placement::On { .. }, Some(report)) => match (report.phase, instance.run.intent) {
-            // It should run, because its user or `boot.autostart` says so: see `Report::starts_by_itself`.
+            // The guest should be running, as its user or `boot.autostart` requires: see `Report::starts_by_itself`.
             (Phase::Stopped, Intent::Running | Intent::Stopped) => report.reason.clone(),
             (Phase::Stopped, _) | (Phase::Running | Phase::Frozen, Intent::Stopped) => None,
             (Phase::Running | Phase::Frozen | Phase::Failed, _) => report.reason.clone(),
@@ -170,11 +172,11 @@ fn failure(instance: &Instance) -> Option<String> {
     }
 }
 
-fn replicas(state: &ClusterState, at: Timestamp, found: &mut BTreeMap<Cause, String>) {
+fn add_image_replicas(state: &ClusterState, at: Timestamp, found: &mut BTreeMap<Cause, String>) {
     let online = state.members.keys().filter(|node| state.online(**node)).count();
     let wanted = state.image_replicas().min(online);
     // New images are still being copied.
-    for image in state.images.values().filter(|image| at > image.uploaded_at.plus_secs(COPYING)) {
+    for image in state.images.values().filter(|image| at > image.uploaded_at.plus_secs(REPLICATION_GRACE_SECS)) {
         let there = image.holders.iter().filter(|node| state.online(**node)).count();
         if there < wanted {
             let entity = format!("/1.0/images/{}", image.fingerprint);
@@ -186,31 +188,31 @@ fn replicas(state: &ClusterState, at: Timestamp, found: &mut BTreeMap<Cause, Str
     }
 }
 
-/// Returns the commands that make the recorded warnings match `found`, limited to the causes that `mine` accepts. Empty
-/// if nothing has changed.
+/// Returns the commands that make the recorded warnings match `found`, limited to the causes that `is_responsible`
+/// accepts. Empty if nothing has changed.
 pub fn updates(
     state: &ClusterState,
     found: &BTreeMap<Cause, String>,
-    mine: impl Fn(&Cause) -> bool,
+    is_responsible: impl Fn(&Cause) -> bool,
     at: Timestamp,
-    mut fresh: impl FnMut() -> WarningId,
+    mut new_id: impl FnMut() -> WarningId,
 ) -> Vec<WarningCommand> {
     let mut commands = Vec::new();
-    let held: BTreeMap<&Cause, &Warning> = state.warnings.values().map(|w| (&w.cause, w)).collect();
-    for (cause, message) in found.iter().filter(|(cause, _)| mine(cause)) {
+    let existing: BTreeMap<&Cause, &Warning> = state.warnings.values().map(|w| (&w.cause, w)).collect();
+    for (cause, message) in found.iter().filter(|(cause, _)| is_responsible(cause)) {
         let same = |w: &&Warning| w.status != Status::Resolved && w.message == *message;
-        if held.get(cause).is_none_or(|w| !same(w)) {
-            let id = held.get(cause).map_or_else(&mut fresh, |w| w.id);
+        if existing.get(cause).is_none_or(|w| !same(w)) {
+            let id = existing.get(cause).map_or_else(&mut new_id, |w| w.id);
             commands.push(WarningCommand::Raise { id, cause: cause.clone(), message: message.clone(), at });
         }
     }
-    for (cause, warning) in held {
-        if !mine(cause) || found.contains_key(cause) {
+    for (cause, warning) in existing {
+        if !is_responsible(cause) || found.contains_key(cause) {
             continue;
         }
         match warning.status {
             Status::New | Status::Acknowledged => commands.push(WarningCommand::Resolve { id: warning.id, at }),
-            Status::Resolved if at > warning.last_seen.plus_secs(KEEP) => {
+            Status::Resolved if at > warning.last_seen.plus_secs(RESOLVED_RETENTION_SECS) => {
                 commands.push(WarningCommand::Remove(warning.id));
             }
             Status::Resolved => {}

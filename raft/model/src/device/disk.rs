@@ -35,18 +35,18 @@ pub struct Drive {
     pub required: bool,
 }
 
-/// Source of a disk that Basalt makes itself, with the data for cloud-init.
+/// The `source` of a generated disk with the data for cloud-init.
 const CLOUD_INIT: &str = "cloud-init:config";
-/// Source of one with the agent, for systems that cannot mount its share.
+/// The `source` of a generated disk with the guest agent, for systems that cannot mount the agent's share.
 const AGENT: &str = "agent:config";
 
 impl Drive {
-    /// Whether Basalt makes the disk itself, with the data for cloud-init.
+    /// Whether this is the generated disk with the data for cloud-init.
     pub fn is_for_cloud_init(&self) -> bool {
         self.source == CLOUD_INIT
     }
 
-    /// Whether Basalt makes the disk itself, with the agent.
+    /// Whether this is the generated disk with the guest agent.
     pub fn is_for_agent(&self) -> bool {
         self.source == AGENT
     }
@@ -104,7 +104,7 @@ pub(super) fn parse(properties: &Properties) -> Result<Device, InvalidKey> {
         let or = if path.is_none() { format!(", {AGENT} or {CLOUD_INIT}") } else { String::new() };
         return Err(bad(SOURCE.name(), format!("must be an absolute path of the host, free of ..{or}")));
     }
-    // The first releases stored any value. Whoever wrote one meant to protect the source.
+    // The first releases did not validate `readonly`. An invalid value counts as true, which protects the source.
     let source = source.to_owned();
     let readonly = READONLY.checked(properties).unwrap_or(true);
     let required = REQUIRED.checked(properties)?;
@@ -114,9 +114,9 @@ pub(super) fn parse(properties: &Properties) -> Result<Device, InvalidKey> {
     })
 }
 
-/// Returns what the first releases accepted, although it has no effect or breaks a container.
+/// Returns the settings that the first releases accepted, although they have no effect or break a container.
 pub(super) fn mistakes(device: &Device, properties: &Properties) -> Vec<InvalidKey> {
-    [check_size(device, properties), check_place(device), check_backup(device, properties)]
+    [check_size(device, properties), check_mount_path(device), check_backup(device, properties)]
         .into_iter()
         .filter_map(Result::err)
         .collect()
@@ -132,7 +132,7 @@ fn check_backup(device: &Device, properties: &Properties) -> Result<(), InvalidK
     Ok(())
 }
 
-/// Refuses the size of a disk that has none of its own, and one for saved memory that lies elsewhere.
+/// Refuses `size` and `size.state` on disks other than the root disk.
 fn check_size(device: &Device, properties: &Properties) -> Result<(), InvalidKey> {
     match device {
         Device::Mount(_) | Device::Drive(_) | Device::Volume(_) if SIZE.text(properties).is_some() => {
@@ -155,10 +155,10 @@ fn check_size(device: &Device, properties: &Properties) -> Result<(), InvalidKey
 }
 
 /// Refuses a path at which a container cannot have a disk.
-fn check_place(device: &Device) -> Result<(), InvalidKey> {
+fn check_mount_path(device: &Device) -> Result<(), InvalidKey> {
     let (path, source) = match device {
         Device::Mount(mount) => (Some(&mount.path), mount.source.as_str()),
-        // It is never what the kernel has at that path.
+        // A volume has no host path, so its source never equals its path in the container.
         Device::Volume(disk) => (disk.path.as_ref(), ""),
         Device::Root(_)
         | Device::Drive(_)

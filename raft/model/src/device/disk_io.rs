@@ -1,4 +1,4 @@
-//! How a virtual machine is connected to a disk, whatever the disk is made from.
+//! The bus and the cache mode of a virtual machine's disk, for all kinds of sources.
 
 use std::path::Path;
 
@@ -10,7 +10,7 @@ use super::{Properties, bad};
 
 /// Number of ports on a VM's SATA controller.
 pub const SATA_PORTS: usize = 6;
-/// Number of ports of its USB controller.
+/// Number of ports on a VM's USB controller.
 pub const USB_PORTS: usize = 8;
 
 /// The bus on which a VM sees a disk.
@@ -29,12 +29,12 @@ pub enum DiskBus {
 /// How the host handles a VM's writes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub enum DiskCache {
-    /// It bypasses its own memory, where the file system supports that well.
+    /// The host's page cache is bypassed, if the file system supports that well.
     #[default]
     None,
     /// Data may stay in memory until the VM requests a flush.
     Writeback,
-    /// The same, and such requests are ignored.
+    /// Like `Writeback`, but flush requests are ignored.
     Unsafe,
 }
 
@@ -69,13 +69,13 @@ impl DiskIo {
 
 /// Returns why a file cannot be a disk, if it is an image in a format other than raw. Only its name identifies the
 /// format: a guest can make the content of a raw image look like anything.
-pub fn not_raw(source: &Path) -> Option<String> {
+pub fn non_raw_image_error(source: &Path) -> Option<String> {
     let ending = source.extension()?;
     let format = ["qcow2", "vdi", "vhdx", "vmdk"].into_iter().find(|format| ending.eq_ignore_ascii_case(format))?;
     Some(format!("the VM would see the {format} file itself: convert it with `qemu-img convert -O raw`"))
 }
 
-/// Refuses such settings for a directory or file, which no guest sees as a disk.
+/// Refuses `io.bus` and `io.cache` for a mounted directory or file, which the guest does not see as a block device.
 pub(super) fn check(properties: &Properties, path: Option<&str>) -> Result<(), InvalidKey> {
     let set = [(IO_BUS.name(), IO_BUS.text(properties)), (IO_CACHE.name(), IO_CACHE.text(properties))];
     match set.into_iter().find(|(_, value)| value.is_some()) {

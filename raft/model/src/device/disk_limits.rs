@@ -1,4 +1,4 @@
-//! How fast an instance may use a disk, whatever the disk is made from.
+//! I/O rate limits of a disk, for all kinds of sources.
 
 use basalt_schema::keys::disk::{LIMITS_MAX, LIMITS_READ, LIMITS_WRITE, TYPE};
 use basalt_schema::limit::DiskRate;
@@ -6,11 +6,11 @@ use serde::{Deserialize, Serialize};
 
 use super::Properties;
 
-/// How much an instance may read from a disk, and write to it, in a second. `None` is no limit.
+/// Read and write limits of a disk, per second. `None` means unlimited.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct DiskLimits {
     pub read_bytes: Option<u64>,
-    /// Requests.
+    /// Number of read requests.
     pub reads: Option<u64>,
     pub written_bytes: Option<u64>,
     pub writes: Option<u64>,

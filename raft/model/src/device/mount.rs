@@ -6,21 +6,21 @@ use basalt_schema::mount::MountFlag;
 
 use super::{Properties, bad};
 
-/// How a container mounts a directory or file of the host. The default is what most do.
+/// Options for mounting a host directory or file in a container.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct MountOptions {
-    /// How mounts below it spread, as in mount(8). `None`: later ones of the host appear in the guest.
+    /// Mount propagation, as in mount(8). With `None`, later mounts of the host below the source appear in the guest.
     pub propagation: Option<&'static str>,
-    /// Whether the guest does not see file systems that are mounted below it.
+    /// Whether the mount is not recursive, so that the guest does not see file systems mounted below the source.
     pub is_single: bool,
     pub flags: Vec<MountFlag>,
-    /// Whether files belong to the users and groups of the guest that have the same numbers as their owners on the host.
-    /// Otherwise, they belong to nobody in an unprivileged guest.
+    /// Whether the mount is ID-mapped, so that files have the same numeric owners in the guest as on the host.
+    /// Otherwise, an unprivileged guest sees them as owned by `nobody`.
     pub shift: bool,
 }
 
 impl MountOptions {
-    /// Reads the options of a disk. Only what containers mount can have any.
+    /// Reads the options of a disk. Only disks with a mount path other than `/` may have any.
     pub(super) fn parse(properties: &Properties) -> Result<Self, InvalidKey> {
         let options = MountOptions {
             propagation: PROPAGATION.checked(properties)?,
@@ -29,13 +29,13 @@ impl MountOptions {
             shift: SHIFT.checked(properties)?,
         };
         let is_mounted = PATH.text(properties).is_some_and(|path| path != "/");
-        match options.first_key().filter(|_| !is_mounted) {
-            Some(key) => Err(bad(key, "is only for folders that a container mounts: they have a path other than /")),
-            None => Ok(options),
+        if !is_mounted && let Some(key) = options.first_key() {
+            return Err(bad(key, "is only for folders that a container mounts: they have a path other than /"));
         }
+        Ok(options)
     }
 
-    /// Returns the key of one of the options, if there are any.
+    /// Returns the key of the first option that differs from its default.
     fn first_key(&self) -> Option<&'static str> {
         match self {
             MountOptions { propagation: Some(_), .. } => Some(PROPAGATION.name()),

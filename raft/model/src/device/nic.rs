@@ -33,7 +33,7 @@ pub struct Nic {
     pub ipv6: Option<Ipv6Addr>,
     pub rates: Rates,
     pub filter: Filter,
-    /// Those of its port on a bridge.
+    /// The VLANs of the interface's bridge port.
     pub vlans: Vlans,
     pub logical: Logical,
 }
@@ -57,19 +57,19 @@ impl Nic {
         self.ipv4.map(IpAddr::V4).into_iter().chain(self.ipv6.map(IpAddr::V6))
     }
 
-    /// Returns the VLAN interface of the member that it shares, which is created on demand: its name, its parent and
-    /// its VLAN.
+    /// Returns the name, the parent and the VLAN ID of the host's VLAN interface that a macvlan or ipvlan interface is
+    /// attached to. That VLAN interface is created on demand.
     pub fn shared_vlan(&self) -> Option<(&str, &str, u16)> {
         let (Parent::Macvlan(link) | Parent::Ipvlan(Ipvlan { link, .. })) = &self.parent else { return None };
         Some((link, link.rsplit_once('.')?.0, self.vlans.untagged?))
     }
 
-    /// Whether the configuration decides its IPv4 address: it has a fixed one, or none.
+    /// Whether `ipv4.address` is set, either to an address or to `none`.
     pub fn fixes_ipv4(&self) -> bool {
         self.ipv4.is_some() || self.filter.no_ipv4
     }
 
-    /// The same for IPv6.
+    /// Whether `ipv6.address` is set, either to an address or to `none`.
     pub fn fixes_ipv6(&self) -> bool {
         self.ipv6.is_some() || self.filter.no_ipv6
     }
@@ -82,10 +82,12 @@ impl Nic {
             Parent::Macvlan(_) => !self.vlans.is_default(),
             Parent::Ipvlan(_) | Parent::Physical(_) => false,
         };
-        match () {
-            () if is_new => LEVEL_10,
-            () if self.filter.overrules_mac() => LEVEL_9,
-            () => self.parent.since(),
+        if is_new {
+            LEVEL_10
+        } else if self.filter.overrules_mac() {
+            LEVEL_9
+        } else {
+            self.parent.since()
         }
     }
 
@@ -114,15 +116,15 @@ pub struct Rates {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Filter {
     /// Whether to drop packets from other MAC addresses, and on logical networks also those from other IP addresses.
-    /// `None` means yes on logical networks and no on bridges. Filters of IP addresses include it.
+    /// `None` means yes on logical networks and no on bridges. IP filtering implies MAC filtering.
     pub mac: Option<bool>,
     /// Whether to drop packets from IPv4 addresses other than the interface's fixed one. Bridges only.
     pub ipv4: bool,
-    /// The same for IPv6.
+    /// Like `ipv4`, for IPv6.
     pub ipv6: bool,
     /// Whether the interface has no IPv4 address (`ipv4.address=none`). This implies `ipv4`.
     pub no_ipv4: bool,
-    /// The same for IPv6.
+    /// Like `no_ipv4`, for IPv6.
     pub no_ipv6: bool,
     /// Whether to drop packets to other isolated interfaces of the network.
     pub isolated: bool,
@@ -134,7 +136,7 @@ impl Filter {
         self.no_ipv4.then_some(nic::IPV4_ADDRESS.name()).or(self.no_ipv6.then_some(nic::IPV6_ADDRESS.name()))
     }
 
-    /// Whether MAC addresses are filtered although `mac` says no. Members of earlier releases refuse that.
+    /// Whether IP filtering forces MAC filtering although `mac` is false. Members of earlier releases refuse that.
     fn overrules_mac(&self) -> bool {
         self.mac == Some(false) && (self.ipv4 || self.ipv6)
     }
@@ -166,7 +168,9 @@ pub(super) fn parse(properties: &Properties) -> Result<Device, InvalidKey> {
         NetworkName::new(name.clone()).map_err(|e| bad(nic::NAME.name(), e.why))?;
     }
     let filter = filter(properties)?;
-    if let Some(key) = filter.omitted().filter(|_| !matches!(parent, Parent::Network(_) | Parent::Bridge(_))) {
+    if !matches!(parent, Parent::Network(_) | Parent::Bridge(_))
+        && let Some(key) = filter.omitted()
+    {
         return Err(bad(key, "none only works on bridges: unset the key"));
     }
     Ok(Device::Nic(Box::new(Nic {
@@ -183,7 +187,7 @@ pub(super) fn parse(properties: &Properties) -> Result<Device, InvalidKey> {
     })))
 }
 
-/// Returns what earlier releases accepted, although no instance starts with it.
+/// Returns a setting that earlier releases accepted, although no instance can start with it.
 pub(super) fn mistake(device: &Device) -> Option<InvalidKey> {
     let name = device.nic()?.name.as_ref()?;
     (name == "lo").then(|| bad(nic::NAME.name(), "lo is the instance's own loopback interface: choose another name"))

@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{Device, Need, Properties, bad};
 
-/// Hardware of the member. Only the member knows whether it has that.
+/// Host hardware that is passed through. Only the member can check that it exists.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Passthrough {
     /// One function of a PCI device.
@@ -17,7 +17,7 @@ pub enum Passthrough {
     Usb(UsbFilter),
 }
 
-/// What a graphics card is known by; `None` matches any.
+/// Criteria that select a graphics card; `None` matches any.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct GpuFilter {
     pub address: Option<PciAddress>,
@@ -25,7 +25,7 @@ pub struct GpuFilter {
     pub product: Option<HardwareId>,
 }
 
-/// What a USB device is known by; `None` matches any.
+/// Criteria that select a USB device; `None` matches any.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct UsbFilter {
     pub vendor: Option<HardwareId>,
@@ -37,8 +37,8 @@ pub struct UsbFilter {
     pub required: bool,
 }
 
-/// Only engines that make up hardware have a bus to plug it into.
-pub(super) const PLUGGED: Need = Need {
+/// Passthrough needs an engine that emulates a machine with PCI and USB buses.
+pub(super) const NEEDS_EMULATED_BUS: Need = Need {
     ability: Ability::Drives,
     key: pci::TYPE.name(),
     refusal: "is for virtual machines: give a container the files of the device, such as /dev/dri/renderD128, as unix-char",
@@ -67,7 +67,7 @@ pub(super) fn parse_usb(properties: &Properties) -> Result<Device, InvalidKey> {
         number: usb::DEVNUM.checked(properties)?,
         required: usb::REQUIRED.checked(properties)?,
     };
-    // It would match the member's own keyboard.
+    // An empty filter would match every device, including the host's keyboard.
     if filter == (UsbFilter { required: filter.required, ..UsbFilter::default() }) {
         return Err(bad(usb::VENDORID.name(), "is missing: lsusb shows it, and the productid after it"));
     }

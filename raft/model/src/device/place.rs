@@ -5,7 +5,7 @@
 //! else can be added. In `/proc` and `/sys`, no file or directory can be created: a disk must be mounted over an
 //! existing one.
 
-/// Files and directories that kernels have in `/proc`. Others may stand in for them, as those of lxcfs do, or hide them.
+/// Files and directories that kernels have in `/proc`. A disk may replace them, as lxcfs does, or hide them.
 #[rustfmt::skip] // a list of words
 const PROC: &[&str] = &[
     "acpi", "asound", "buddyinfo", "bus", "cgroups", "cmdline", "config.gz", "consoles", "cpuinfo", "crypto",
@@ -23,7 +23,7 @@ const SYS: &[&str] =
 /// Checks that a container can have `source` at `path`. Both are absolute.
 pub(super) fn check(path: &str, source: &str) -> Result<(), String> {
     let place = names(path);
-    // The kernel has the same in the container.
+    // If the source is the same path on the host, the kernel provides that path in the container too.
     let is_same = || names(source) == place;
     match place[..] {
         [] => Err("/ is for the root disk, which has no source".into()),
@@ -41,7 +41,7 @@ pub(super) fn check(path: &str, source: &str) -> Result<(), String> {
     }
 }
 
-/// Returns the names in a path, without those that lead nowhere.
+/// Returns the components of a path, without empty ones and `.`.
 fn names(path: &str) -> Vec<&str> {
     path.split('/').filter(|name| !matches!(*name, "" | ".")).collect()
 }

@@ -15,7 +15,7 @@ use super::{Device, Need, Properties, Reference, bad};
 
 pub use endpoint::{Endpoint, Ports, Socket};
 
-/// Passes what arrives at sockets on one side of a container to sockets on the other.
+/// Relays traffic between sockets on the host and sockets in a container.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Proxy {
     /// The side that listens. The other one connects.
@@ -23,16 +23,16 @@ pub struct Proxy {
     pub bind: Side,
     pub listen: Endpoint,
     pub connect: Endpoint,
-    /// Owner and permissions of the file, if it listens at one.
+    /// Owner, group and permissions of the socket file, if the proxy listens on one.
     pub uid: u32,
     pub gid: u32,
     pub mode: u32,
-    /// User and group who connect, if they are named.
+    /// User and group under which the proxy connects, if set.
     #[serde(default)]
     pub connects_as: (Option<u32>, Option<u32>),
-    /// Whether each connection begins with the address of the client.
+    /// Whether each connection begins with a PROXY protocol header, which carries the client's address.
     pub tells_client: bool,
-    /// Whether the member's firewall forwards the packets themselves: see `basalt_model::network::nat`.
+    /// Whether the member's firewall forwards the packets, instead of a process: see `basalt_model::network::nat`.
     #[serde(default)]
     pub nat: bool,
 }
@@ -46,7 +46,8 @@ pub enum Side {
 }
 
 impl Proxy {
-    /// Any member can listen at all of its addresses, but only one has an address, a path or a server of its own.
+    /// A proxy that listens on the host's wildcard address works on any member. Any other depends on its current
+    /// member.
     pub(super) fn references(&self) -> Vec<Reference<'_>> {
         match self.listen.ports() {
             Some(ports) if ports.ip.is_unspecified() && self.bind == Side::Member => Vec::new(),
@@ -59,9 +60,9 @@ impl Proxy {
         (!self.nat).then_some(&PROCESS)
     }
 
-    /// Returns each socket at which it listens, with the one to which that leads.
+    /// Returns each listen socket with the socket that it connects to.
     pub fn routes(&self) -> Vec<(Socket, Socket)> {
-        // There are as many, or one for all.
+        // `connect` has either as many sockets as `listen`, or a single one for all.
         self.listen.sockets().into_iter().zip(self.connect.sockets().into_iter().cycle()).collect()
     }
 }
@@ -69,7 +70,7 @@ impl Proxy {
 /// Largest number of ports that a proxy can have: each needs a socket or, with `nat=true`, a rule.
 const MAX_PORTS: usize = 1000;
 
-/// Only engines that share the host's kernel with their guests can mount its directories, and let a proxy enter a guest.
+/// A proxy process must enter the guest's namespaces, which is only possible if the guest shares the host's kernel.
 const PROCESS: Need = Need {
     ability: Ability::Mounts,
     key: NAT.name(),
@@ -90,7 +91,7 @@ pub(super) fn parse(properties: &Properties) -> Result<Device, InvalidKey> {
     let is_file = matches!(&listen, Endpoint::Unix(path) if path.starts_with('/'));
     let of_file = [UID.text(properties), GID.text(properties), MODE.text(properties)];
     let named = [UID.name(), GID.name(), MODE.name()].into_iter().zip(of_file).find(|(_, value)| value.is_some());
-    if let Some((key, _)) = named.filter(|_| !is_file) {
+    if !is_file && let Some((key, _)) = named {
         return Err(bad(key, "is only for a socket that is a file, as in listen=unix:/run/web.sock"));
     }
     let tells_client = PROXY_PROTOCOL.checked(properties)?;
@@ -110,7 +111,7 @@ pub(super) fn parse(properties: &Properties) -> Result<Device, InvalidKey> {
     }))
 }
 
-/// Checks that a firewall can be the proxy: it only writes another address into packets from elsewhere.
+/// Checks that the firewall can implement the proxy. It can only rewrite the destination address of incoming packets.
 fn check_nat(properties: &Properties, listen: &Endpoint, connect: &Endpoint) -> Result<(), InvalidKey> {
     let Some(from) = listen.ports().map(|ports| ports.ip) else {
         return Err(bad(LISTEN.name(), "must be tcp or udp with nat=true"));
@@ -143,7 +144,7 @@ fn check_ports(listen: &Endpoint, connect: &Endpoint, nat: bool) -> Result<(), I
     let from = listen.count();
     let to = connect.count();
     let ranges = |endpoint: &Endpoint| endpoint.ports().map(|ports| ports.ranges.clone());
-    // A rule for a range can keep its ports, or lead them to one.
+    // One firewall rule covers a whole range if the ports stay the same, or all map to one port.
     let is_simple = nat && (to == 1 || ranges(listen) == ranges(connect));
     if from > MAX_PORTS && !is_simple {
         return Err(bad(LISTEN.name(), format!("has {from} ports, but a proxy can have only {MAX_PORTS}")));

@@ -5,6 +5,6 @@ use basalt_schema::keys::tpm::TYPE;
 
 use super::Need;
 
-/// Only engines that make up hardware have disks of their own for their guests, and a TPM.
+/// A TPM needs an engine that emulates hardware, which are the engines that can attach drives.
 pub(super) const EMULATED: Need =
     Need { ability: Ability::Drives, key: TYPE.name(), refusal: "only virtual machines can have a TPM" };

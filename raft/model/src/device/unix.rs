@@ -7,7 +7,7 @@ use basalt_schema::keys::unix::{GID, MAJOR, MINOR, MODE, PATH, REQUIRED, SOURCE,
 use super::disk::is_plain;
 use super::{Device, Need, Properties, bad};
 
-/// A device file for a container, which stands for a device of the member.
+/// A device node in a container that gives access to a device of the host.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct DeviceFile {
     pub kind: FileKind,
@@ -17,7 +17,7 @@ pub struct DeviceFile {
     pub path: String,
     /// Major and minor number; `None` for those of the source.
     pub number: Option<(u32, u32)>,
-    /// Owner, as the container counts.
+    /// Owner, as a user ID inside the container.
     pub uid: u32,
     pub gid: u32,
     pub mode: u32,
@@ -25,7 +25,7 @@ pub struct DeviceFile {
     pub required: bool,
 }
 
-/// How programs access a device.
+/// Type of a device node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum FileKind {
     Character,

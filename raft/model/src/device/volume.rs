@@ -6,13 +6,13 @@ use basalt_schema::keys::disk::{POOL, READONLY, RECURSIVE, REQUIRED, SHIFT, SOUR
 
 use super::{Device, MountOptions, Properties, bad};
 
-/// A storage volume, or a directory or file in one. Containers mount it; virtual machines mount a file system, and have
-/// anything else as another disk.
+/// A storage volume, or a directory or file in one. File system volumes are mounted in the guest; block and ISO volumes
+/// are attached to a virtual machine as additional disks.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct VolumeDisk {
     pub pool: PoolName,
     pub volume: VolumeName,
-    /// Path below the top of the volume; empty for all of it. No part of it is `..`, but links may lead elsewhere.
+    /// Path inside the volume; empty for the whole volume. It has no `..`, but symbolic links in it may point outside.
     pub within: String,
     /// Where the guest sees the files. `None` for a disk.
     pub path: Option<String>,
@@ -55,7 +55,7 @@ pub(super) fn parse(
     }))
 }
 
-/// Splits a source into the name of the volume and the path below its top.
+/// Splits a source into the name of the volume and the path inside it.
 fn split(source: &str) -> (&str, &str) {
     source.split_once('/').unwrap_or((source, ""))
 }
@@ -68,7 +68,7 @@ pub fn is_volume(properties: &Properties, pool: &PoolName, volume: &VolumeName) 
         && TYPE.of(properties).is_some()
 }
 
-/// Makes the device the same part of another volume.
+/// Points the device to another volume, and keeps the path inside the volume.
 pub fn set_volume(properties: &mut Properties, pool: &PoolName, volume: &VolumeName) {
     let source = SOURCE.text(properties).unwrap_or_default();
     let source = match source.split_once('/') {

@@ -1,5 +1,4 @@
-//! The instances that changed last, so that whoever follows the state does not have to compare all of them after each
-//! commit.
+//! A log of recently changed instances, so that readers of the state need not compare all instances after each commit.
 
 use std::collections::BTreeSet;
 
@@ -7,20 +6,21 @@ use rpds::ListSync;
 
 use crate::InstanceId;
 
-/// Least number of changes kept. A reader that is further behind may have to compare everything.
-const KEPT: usize = 1024;
+/// Minimum number of changes kept. A reader that is further behind may have to compare all instances.
+const MIN_KEPT_CHANGES: usize = 1024;
 
 /// Changed instances, newest first. Shares structure between versions of the state, as [`crate::Table`] does.
 #[derive(Clone, Default)]
 pub(super) struct Changes {
     newer: ListSync<InstanceId>,
-    /// What `newer` was when it was last full: a list cannot lose its end without being copied.
+    /// The previous content of `newer`. Two lists are needed because a persistent list cannot be truncated without a
+    /// copy.
     older: ListSync<InstanceId>,
 }
 
 impl Changes {
     pub(super) fn add(&mut self, id: InstanceId) {
-        if self.newer.len() == KEPT {
+        if self.newer.len() == MIN_KEPT_CHANGES {
             self.older = std::mem::take(&mut self.newer);
         }
         self.newer.push_front_mut(id);
@@ -28,7 +28,7 @@ impl Changes {
 
     /// Returns the instances that changed after `earlier`; `None` if that is not known any more.
     pub(super) fn since(&self, earlier: &Changes) -> Option<BTreeSet<InstanceId>> {
-        // Versions of the same state share this entry. Its address cannot belong to another one while `earlier` lives.
+        // Later versions of the state share this list node. Its address cannot be reused while `earlier` is alive.
         let seen = earlier.newer.first()?;
         let mut changed = BTreeSet::new();
         for id in self.newer.iter().chain(&self.older) {
@@ -64,11 +64,11 @@ mod tests {
         }
         assert_eq!(state.since(&earlier), Some([id(1), id(2)].into()));
         assert_eq!(other.since(&earlier), None);
-        for number in 0..KEPT {
+        for number in 0..MIN_KEPT_CHANGES {
             state.add(id(number));
         }
-        assert_eq!(state.since(&earlier).map(|changed| changed.len()), Some(KEPT));
-        for number in 0..KEPT {
+        assert_eq!(state.since(&earlier).map(|changed| changed.len()), Some(MIN_KEPT_CHANGES));
+        for number in 0..MIN_KEPT_CHANGES {
             state.add(id(number));
         }
         assert_eq!(state.since(&earlier), None);

@@ -24,22 +24,22 @@ impl Instance {
         self.pending.rebuild.is_some() && self.pending.rebuild == self.placement.owner().map(|(_, epoch)| epoch)
     }
 
-    /// Whether the new root file system is being made. What is written to the old one now gets lost.
+    /// Whether the new root file system is being created. Anything written to the old one now will be lost.
     pub fn is_being_rebuilt(&self) -> bool {
-        // After a failure without a way back, nothing happens until the next request.
-        self.replaces_root() && !self.made() && !self.settled()
+        // After a failed rebuild that could not be aborted, nothing happens until the next request.
+        self.replaces_root() && !self.has_root_volume() && !self.settled()
     }
 }
 
 impl Spec {
     /// Returns the config keys that describe the image of the root file system.
-    pub fn about_image(&self) -> Config {
+    pub fn image_config(&self) -> Config {
         let about = self.config.iter().filter(|(key, _)| describes_image(key));
         about.map(|(key, value)| (key.clone(), value.clone())).collect()
     }
 
-    /// Replaces these keys.
-    pub fn describe_image(&mut self, about: Config) {
+    /// Replaces the config keys that describe the image.
+    pub fn set_image_config(&mut self, about: Config) {
         self.config.retain(|key, _| !describes_image(key));
         self.config.extend(about);
     }
@@ -49,12 +49,13 @@ impl FormerRoot {
     pub(crate) fn of(spec: &Spec, epoch: Epoch) -> Self {
         let architecture = spec.architecture.clone();
         let origin = spec.origin.clone();
-        FormerRoot { epoch, architecture, origin, image: spec.about_image() }
+        FormerRoot { epoch, architecture, origin, image: spec.image_config() }
     }
 
-    /// Describes this root file system in `spec` again. What a user has changed meanwhile stays.
+    /// Restores the description of this root file system in `spec`. Other changes that a user made meanwhile are kept.
     pub(crate) fn describe(self, spec: &mut Spec) {
-        spec.describe_image(self.image);
-        (spec.architecture, spec.origin) = (self.architecture, self.origin);
+        spec.set_image_config(self.image);
+        spec.architecture = self.architecture;
+        spec.origin = self.origin;
     }
 }

@@ -1,4 +1,4 @@
-//! Moves during which the guest runs for as long as possible.
+//! Live migrations: moves during which the guest runs for as long as possible.
 //!
 //! ```text
 //!  target                                        replicated      source
@@ -19,7 +19,7 @@
 //! If the guest stops by itself during the copy, the move continues as that of a stopped instance. If the move is
 //! aborted later, the source starts or resumes the guest, unless it is still running.
 //!
-//! A VM that its user has paused takes the same steps, and stays paused on whichever member ends up with it.
+//! A VM that its user has paused takes the same steps, and stays paused whether the move succeeds or not.
 
 use serde::{Deserialize, Serialize};
 
@@ -39,20 +39,20 @@ pub struct Live {
     pub may_restart: bool,
 }
 
-/// What happens to the guest.
+/// The state of the guest during a live migration or a failover.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum LiveStage {
-    /// It runs on the source.
+    /// The guest runs on the source.
     Copying,
-    /// The source must stop it.
+    /// The source must stop the guest.
     Stopping,
-    /// It is down until the move has ended.
+    /// The guest is down until the move has ended.
     Stopped,
-    /// The source has paused it, and is sending the rest of its memory.
+    /// The source has paused the VM, and is sending the rest of its memory.
     Paused,
-    /// It is paused on both source and target, and may resume on one of them once the move has ended.
+    /// The VM is paused on both source and target, and may resume on one of them once the move has ended.
     Sent,
-    /// It is lost with its former owner. The new owner starts from its standby copy.
+    /// The guest was lost with its former owner. The new owner starts it from its standby copy.
     Lost,
 }
 
@@ -73,13 +73,13 @@ impl LiveStage {
     }
 
     /// Whether the guest is down or paused until the move has ended.
-    pub fn rests(self) -> bool {
+    pub fn is_guest_halted(self) -> bool {
         matches!(self, LiveStage::Stopped | LiveStage::Paused | LiveStage::Sent)
     }
 }
 
 impl Instance {
-    /// Whether the guest can run on while the instance is moved to another member.
+    /// Whether the guest can keep running while the instance is moved to another member.
     pub fn can_move_live(&self) -> bool {
         let runs = self.run.intent == Intent::Running && self.phase() == Some(Phase::Running);
         runs && self.settled()
@@ -100,7 +100,7 @@ impl ClusterState {
 }
 
 impl Live {
-    /// The start of such a move.
+    /// Returns a live migration in its first stage.
     pub fn begun(budget_ms: Option<u64>, may_restart: bool) -> Self {
         Live { stage: LiveStage::Copying, budget_ms, may_restart }
     }

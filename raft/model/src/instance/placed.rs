@@ -7,11 +7,11 @@ use crate::NodeId;
 use crate::evacuation::Stage;
 use crate::target::Target;
 
-/// What has brought an instance to its member.
+/// The event that placed an instance on its member.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Cause {
     Creation,
-    /// Its user named the member.
+    /// The user named the member.
     Target,
     Move,
     Evacuation,
@@ -44,11 +44,11 @@ impl Placed {
             Some(Stage::Leaving { .. }) => Cause::Evacuation,
             Some(Stage::Returning) => Cause::Return,
             _ if matches!(moving.plan.target, Target::Member(_)) => Cause::Target,
-            // Users leave the destination to the leader, so only a rebalancing begins with one.
+            // In a user's move, the leader chooses the destination later. Only a rebalancing move starts with one.
             _ if chosen.is_none() && moving.live.is_some() => Cause::Rebalancing,
             _ => Cause::Move,
         };
-        let why = chosen.clone().filter(|_| cause != Cause::Failover).unwrap_or_default();
+        let why = if cause == Cause::Failover { String::new() } else { chosen.clone().unwrap_or_default() };
         Box::new(Placed { cause, from: Some(moving.from), why })
     }
 }

@@ -1,4 +1,4 @@
-//! Refreshes: an instance gets the present content of another one, in place. That may be one of another cluster.
+//! Refreshes: an instance is overwritten with the current content of another one, which may be in another cluster.
 
 use serde::{Deserialize, Serialize};
 
@@ -12,12 +12,12 @@ pub struct Refresh {
     pub source: Option<CopyOf>,
     /// Config keys that describe the image of the new content.
     pub image: Config,
-    /// Number of the request for this refresh, which ends when that is settled.
+    /// Number of the request for this refresh. The refresh ends when the owner has settled that request.
     pub request: u64,
 }
 
 impl Instance {
-    /// Returns what the instance is a copy of: of the last refresh that is not done, or from its creation.
+    /// Returns the source of the refresh in progress or, without one, the source that the instance was created from.
     pub(crate) fn copied(&self) -> Option<&CopyOf> {
         match (&self.pending.refresh, &self.spec.origin) {
             (Some(refresh), _) => refresh.source.as_ref(),
@@ -26,8 +26,8 @@ impl Instance {
         }
     }
 
-    /// Says which work is replacing the content, if any.
-    pub(crate) fn content_work(&self) -> Option<&'static str> {
+    /// Describes the job that is replacing the instance's content, if any, for use in a refusal.
+    pub(crate) fn content_job_description(&self) -> Option<&'static str> {
         self.job().map(|job| job.work.verb())
     }
 }

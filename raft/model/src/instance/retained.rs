@@ -2,9 +2,9 @@
 
 use serde::{Deserialize, Serialize};
 
-/// The most that a guest has had since its start. Only the guest can give memory and CPUs back, and it can take the
-/// memory again, so quotas count these amounts until it has stopped. The scheduler counts the memory too: a live
-/// migration allocates all of it, on both members.
+/// The largest memory and CPU limits that a guest has had since its start. Only the guest can give memory and CPUs
+/// back, and it can take the memory again, so quotas count these amounts until it has stopped. The scheduler counts the
+/// memory too: a live migration allocates all of it, on both members.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Retained {
     /// In bytes.

@@ -1,10 +1,10 @@
 //! Screens of virtual machines.
 
-/// The protocol in which a viewer gets a screen, with keyboard and mouse.
+/// The protocol of a graphical console.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum ScreenProtocol {
-    /// SPICE: a viewer connects several times.
+    /// SPICE, for which a viewer opens several connections.
     Spice,
-    /// RFB, which is what VNC viewers speak.
+    /// RFB, the protocol of VNC viewers.
     Vnc,
 }

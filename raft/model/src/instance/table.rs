@@ -112,12 +112,13 @@ impl Instances {
         self.rows.remove(id)
     }
 
-    /// Counts an instance as changed because something that belongs to it did: a snapshot, or one of its profiles.
+    /// Marks an instance as changed because one of its snapshots or profiles has changed.
     pub(crate) fn touch(&mut self, id: InstanceId) {
         self.changes.add(id);
     }
 
-    /// Returns the instances that have changed since `earlier`, an older version of these; `None` if any may have.
+    /// Returns the instances that have changed since `earlier`, an older version of this table; `None` if that is
+    /// unknown.
     pub fn changed_since(&self, earlier: &Instances) -> Option<BTreeSet<InstanceId>> {
         self.changes.since(&earlier.changes)
     }

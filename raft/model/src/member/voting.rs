@@ -1,4 +1,4 @@
-//! Which members vote in the Raft group, and how the group gets there.
+//! Decides which members vote in the Raft group, and plans the membership changes that lead there.
 //!
 //! `cluster.max_voters` members vote, or the largest odd number that the members allow. So two members have one voter:
 //! with two voters, the loss of either would stop both, and with one, only the loss of that one does.
@@ -8,9 +8,9 @@
 //! silent learner is never promoted. Members to which the operator gave the role `database-client` vote only if there
 //! is no other.
 //!
-//! Up to [`MAX_LEARNERS`] healthy members are learners. From level 10, the others are spare members: they are outside the
-//! group and get the log from a learner, so that the leader's work per commit has a limit. A member that may be unable to
-//! do so is a learner too, until it has caught up: one that is new, offline, or too far behind.
+//! Up to [`MAX_LEARNERS`] healthy members are learners. From level 10, the others are spare members: they are outside
+//! the group and get the log from a learner, which bounds the leader's work per commit. A member that may be unable to
+//! follow a learner, because it is new, offline or too far behind, is a learner too until it has caught up.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -18,10 +18,10 @@ use super::{Health, Member, Role};
 use crate::level::{LEVEL_10, LEVEL_11};
 use crate::{ClusterState, NodeId, keys};
 
-/// Most healthy learners. With 1,000 members, each relays the log to about 125.
+/// Maximum number of healthy learners. With 1,000 members, each relays the log to about 125.
 pub const MAX_LEARNERS: usize = 8;
 
-/// Members from which five vote by default, so that two may fail at the same time.
+/// Cluster size from which five members vote by default, so that two may fail at the same time.
 const LARGE_CLUSTER: usize = 7;
 
 /// Returns how many members vote at most.
@@ -31,7 +31,7 @@ pub fn max_voters(state: &ClusterState) -> usize {
     keys::cluster::MAX_VOTERS.of(&state.config).unwrap_or(if is_large { 5 } else { 3 })
 }
 
-/// Whether the cluster has enough members that may vote for a majority without any one of them.
+/// Whether at least three members may vote, so that a majority remains after the loss of any one.
 pub fn has_three_voters(state: &ClusterState) -> bool {
     let joined = || state.members.values().filter(|member| !member.awaited);
     match joined().filter(|member| !member.roles.contains(&Role::DatabaseClient)).take(3).count() {
@@ -40,7 +40,7 @@ pub fn has_three_voters(state: &ClusterState) -> bool {
     }
 }
 
-/// The group's membership, as the engine has it.
+/// The current membership of the Raft group.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Group {
     pub voters: BTreeSet<u64>,
@@ -62,7 +62,7 @@ impl Group {
 /// One change of the group.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Change {
-    /// Add these members, which have these addresses.
+    /// Add these members as learners, with their cluster addresses.
     AddLearners(BTreeMap<u64, String>),
     SetVoters(BTreeSet<u64>),
     /// Drop these learners, which are spare or no longer members.
@@ -71,7 +71,7 @@ pub enum Change {
     TransferLeadership(u64),
 }
 
-/// The next change that brings `group` closer to the state, if any. `me` leads.
+/// Returns the next change that brings `group` closer to the wanted membership, if any. `me` is the leader.
 pub fn plan(state: &ClusterState, group: &Group, me: u64, caught_up: impl Fn(u64) -> bool) -> Option<Change> {
     if let Some(voters) = &group.joint_target {
         return Some(Change::SetVoters(voters.clone()));
@@ -103,7 +103,8 @@ pub fn plan(state: &ClusterState, group: &Group, me: u64, caught_up: impl Fn(u64
     (!leaving.is_empty()).then_some(Change::RemoveLearners(leaving))
 }
 
-/// The members that need not be in a group with these `voters`. Learners are chosen like voters, which they may become.
+/// Returns the members that can stay outside a group with these `voters`. Learners are chosen by the criteria for
+/// voters, because they may be promoted.
 fn spare_members(state: &ClusterState, group: &Group, voters: &BTreeSet<u64>, me: u64) -> BTreeSet<u64> {
     if state.feature_level < LEVEL_10 {
         return BTreeSet::new();
@@ -126,7 +127,7 @@ fn wanted_voters(state: &ClusterState, group: &Group, me: u64) -> BTreeSet<u64> 
     let stays = |m: &&Member| !group.removing.contains(&m.id.0);
     let eligible = |m: &&Member| !m.roles.contains(&Role::DatabaseClient);
     let members = || state.members.values();
-    // Better an unwanted voter than no quorum.
+    // If no eligible member remains, an ineligible voter is better than no quorum.
     let best = choose(state, members().filter(stays).filter(eligible), group, me);
     let best = if best.is_empty() { choose(state, members().filter(stays), group, me) } else { best };
     if best.is_empty() { choose(state, members(), group, me) } else { best }
@@ -136,7 +137,8 @@ fn healthy(state: &ClusterState, id: u64, me: u64) -> bool {
     id == me || state.members.get(&NodeId(id)).is_some_and(is_heard)
 }
 
-/// Whether a member is online. One that was admitted but never heard of may not exist: it must not count for a quorum.
+/// Whether a member is online. One that was admitted but never heard from may not exist, and must not count for a
+/// quorum.
 pub fn is_heard(member: &Member) -> bool {
     member.health == Health::Online && !member.awaited
 }

@@ -186,7 +186,7 @@ fn bad(key: impl Into<String>, why: impl Into<String>) -> InvalidKey {
     InvalidKey { key: key.into(), why: why.into() }
 }
 
-fn inside(network: &Network, listen: IpAddr, target: IpAddr, key: &str) -> Result<(), InvalidKey> {
+fn check_target_address(network: &Network, listen: IpAddr, target: IpAddr, key: &str) -> Result<(), InvalidKey> {
     let within = match target {
         IpAddr::V4(ip) => network.subnet4().is_some_and(|net| subnet::usable4(network, net, ip)),
         IpAddr::V6(ip) => network.subnet6().is_some_and(|net| subnet::usable6(net, ip)),
@@ -194,7 +194,7 @@ fn inside(network: &Network, listen: IpAddr, target: IpAddr, key: &str) -> Resul
     match (listen.is_ipv4() == target.is_ipv4(), within) {
         (false, _) => Err(bad(key, format!("{target} is of another family than {listen}"))),
         (true, false) => {
-            // A change of the subnet is refused for the same reason, and does not name the forward.
+            // This error also refuses a change of the subnet, so it must name the listen address.
             let why = format!("{target} is not the address of an instance on network {}", network.name);
             Err(bad(key, format!("{why}, and {listen} leads there")))
         }
@@ -202,10 +202,7 @@ fn inside(network: &Network, listen: IpAddr, target: IpAddr, key: &str) -> Resul
     }
 }
 
-/// Checks whether the network can have the forward, apart from its listen address.
-///
-/// # Errors
-/// Names the invalid field.
+/// Validates a forward for the network, apart from its listen address. An error names the invalid field.
 pub fn check_forward(network: &Network, forward: &Forward, level: u32) -> Result<(), InvalidKey> {
     keys::validate(keys::forward::TABLE, &forward.config, level).map_err(|wrong| {
         wrong.into_iter().next().map_or_else(|| bad("config", ""), |w| bad(format!("config.{}", w.key), w.why))
@@ -213,12 +210,12 @@ pub fn check_forward(network: &Network, forward: &Forward, level: u32) -> Result
     if let Some(text) = forward.config.get(keys::forward::TARGET_ADDRESS.name()) {
         let key = "config.target_address";
         let target = text.parse().map_err(|_| bad(key, format!("{text:?} is not an address")))?;
-        inside(network, forward.listen, target, key)?;
+        check_target_address(network, forward.listen, target, key)?;
     }
     let mut taken = BTreeSet::new();
     for (at, port) in forward.ports.iter().enumerate() {
         let field = |name: &str| format!("ports[{at}].{name}");
-        inside(network, forward.listen, port.target_address, &field("target_address"))?;
+        check_target_address(network, forward.listen, port.target_address, &field("target_address"))?;
         let pairs = pairs(&port.listen_port, "").map_err(|why| bad(field("listen_port"), why))?;
         self::pairs(&port.listen_port, &port.target_port).map_err(|why| bad(field("target_port"), why))?;
         if let Some((twice, _)) = pairs.into_iter().find(|(listen, _)| !taken.insert((port.protocol, *listen))) {
@@ -228,10 +225,7 @@ pub fn check_forward(network: &Network, forward: &Forward, level: u32) -> Result
     Ok(())
 }
 
-/// Checks whether the network can have the balancer, apart from its listen address.
-///
-/// # Errors
-/// Names the invalid field.
+/// Validates a load balancer for the network, apart from its listen address. An error names the invalid field.
 pub fn check_balancer(network: &Network, balancer: &Balancer, level: u32) -> Result<(), InvalidKey> {
     keys::validate(balancer::TABLE, &balancer.config, level).map_err(|wrong| {
         wrong.into_iter().next().map_or_else(|| bad("config", ""), |w| bad(format!("config.{}", w.key), w.why))
@@ -242,7 +236,7 @@ pub fn check_balancer(network: &Network, balancer: &Balancer, level: u32) -> Res
         if backend.name.is_empty() || !names.insert(backend.name.as_str()) {
             return Err(bad(field("name"), format!("{:?} is empty, or there twice", backend.name)));
         }
-        inside(network, balancer.listen, backend.target_address, &field("target_address"))?;
+        check_target_address(network, balancer.listen, backend.target_address, &field("target_address"))?;
         if !backend.target_port.is_empty() {
             ports(&backend.target_port).map_err(|why| bad(field("target_port"), why))?;
         }

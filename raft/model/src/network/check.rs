@@ -7,7 +7,7 @@ pub mod values;
 
 use std::net::IpAddr;
 
-use super::subnet::{checker4, subnet, usable4, usable6};
+use super::subnet::{health_check_address, subnet, usable4, usable6};
 
 pub(crate) use routes::member_in;
 
@@ -21,18 +21,16 @@ use crate::{ClusterState, ZoneName, acl};
 pub const NORTHBOUND: &str = keys::cluster::NETWORK_OVN_NORTHBOUND_CONNECTION.name();
 
 /// Reason why rules that refer to access control lists or `@` subjects are refused on a bridge.
-pub(crate) const BEYOND: &str = "only networks of type ovn know who has a list, what is inside, and what is outside";
+pub(crate) const OVN_ONLY_REASON: &str =
+    "only networks of type ovn know who has a list, what is inside, and what is outside";
 
-/// Whether the router of `network` can have this address on the uplink: no other router has it, and no network listens
-/// on it.
-///
-/// # Errors
-/// Names the current holder.
+/// Checks that the router of `network` can have this address on the uplink: no other router has it, and no network
+/// listens on it. An error names the current holder.
 pub fn free_on_uplink(state: &ClusterState, uplink: &Network, network: &Network, ip: IpAddr) -> Result<(), String> {
     let has = |n: &&Network| n.router.ipv4.map(IpAddr::V4) == Some(ip) || n.router.ipv6.map(IpAddr::V6) == Some(ip);
     let id = uplink.id();
-    let beside = |n: &&Network| !n.is(network) && n.uplink().as_ref() == Some(&id);
-    let others: Vec<&Network> = state.networks.values().filter(beside).collect();
+    let shares_uplink = |n: &&Network| !n.is(network) && n.uplink().as_ref() == Some(&id);
+    let others: Vec<&Network> = state.networks.values().filter(shares_uplink).collect();
     if let Some(other) = others.iter().copied().find(has) {
         return Err(format!("{ip} is taken by the router of {}", other.shown_to(network)));
     }
@@ -42,21 +40,20 @@ pub fn free_on_uplink(state: &ClusterState, uplink: &Network, network: &Network,
     }
 }
 
-/// Checks a network by itself and against all others.
-///
-/// # Errors
-/// Names the key and the conflicting object.
+/// Checks a network by itself and against all others. An error names the key and the conflicting object.
 pub(crate) fn network(state: &ClusterState, network: &Network) -> Outcome {
     for (key, value) in network.config.iter().filter(|(_, value)| !value.is_empty()) {
         // Bridges are exempt: a rule that was added later must not invalidate existing ones.
-        if let Some(known) = keys::find(network.kind.keys(), key).filter(|_| network.kind != NetworkKind::Bridge) {
+        if network.kind != NetworkKind::Bridge
+            && let Some(known) = keys::find(network.kind.keys(), key)
+        {
             known.accepts(value, state.feature_level).map_err(|why| invalid(key, why))?;
         }
     }
     state.expect_own_networks(&network.project, "networks")?;
-    own::kind(network)?;
-    no_overlap(state, network)?;
-    zones(state, network)?;
+    own::check_kind(network)?;
+    check_no_overlap(state, network)?;
+    check_zones(state, network)?;
     match network.kind {
         NetworkKind::Bridge => check_bridge(state, network),
         NetworkKind::Ovn => check_logical(state, network),
@@ -64,8 +61,9 @@ pub(crate) fn network(state: &ClusterState, network: &Network) -> Outcome {
     }
 }
 
-/// Refuses overlapping subnets, unless [`overlap`] allows them: members and uplinks route to the others.
-fn no_overlap(state: &ClusterState, network: &Network) -> Outcome {
+/// Refuses overlapping subnets, unless [`overlap`] allows them, because members and uplinks must be able to route to
+/// them.
+fn check_no_overlap(state: &ClusterState, network: &Network) -> Outcome {
     for v4 in [true, false] {
         let key = network.gateway_key(v4);
         let Some(mine) = subnet(network, v4)? else { continue };
@@ -89,17 +87,17 @@ fn no_overlap(state: &ClusterState, network: &Network) -> Outcome {
 }
 
 fn check_bridge(state: &ClusterState, network: &Network) -> Outcome {
-    lists(state, network)?;
-    routes::apart(state, network)?;
+    check_acls_exist(state, network)?;
+    routes::check_no_overlap(state, network)?;
     span::check(network)?;
     for id in network.acls().0 {
-        if let Some(field) = state.acls.get(&id).and_then(acl::Acl::beyond_bridges) {
-            let why = format!("{field} of network ACL {} is about more than addresses: {BEYOND}", id.name);
+        if let Some(field) = state.acls.get(&id).and_then(acl::Acl::ovn_only_field) {
+            let why = format!("{field} of network ACL {} is about more than addresses: {OVN_ONLY_REASON}", id.name);
             return Err(invalid(bridge::SECURITY_ACLS.name(), why));
         }
     }
     for (ip, forward) in &network.forwards {
-        listen::of_bridge(network, *ip).map_err(|why| invalid("listen_address", why))?;
+        listen::check_bridge_address(network, *ip).map_err(|why| invalid("listen_address", why))?;
         balance::check_forward(network, forward, state.feature_level).map_err(|e| invalid(&e.key, e.why))?;
     }
     let ovn = network.ranges(&bridge::IPV4_OVN_RANGES);
@@ -108,7 +106,7 @@ fn check_bridge(state: &ClusterState, network: &Network) -> Outcome {
     }
     let key = bridge::IPV4_OVN_RANGES.name();
     let Some(subnet) = network.subnet4() else { return Err(invalid(key, "the network has no ipv4.address")) };
-    ranges_within(key, &ovn, |ip| usable4(network, subnet, ip), subnet)?;
+    check_ranges_within(key, &ovn, |ip| usable4(network, subnet, ip), subnet)?;
     let dhcp = network.ranges(&bridge::IPV4_DHCP_RANGES);
     if !network.dhcp() {
         return Ok(());
@@ -135,19 +133,19 @@ fn check_uplink(network: &Network) -> Outcome {
     let v4 = network.ranges(&key4);
     let v6 = network.ranges(&key6);
     match network.subnet4() {
-        Some(subnet) => ranges_within(key4.name(), &v4, |ip| usable4(network, subnet, ip), subnet)?,
+        Some(subnet) => check_ranges_within(key4.name(), &v4, |ip| usable4(network, subnet, ip), subnet)?,
         None if v4.is_empty() => {}
         None => return Err(invalid(key4.name(), "needs ipv4.gateway")),
     }
     match network.subnet6() {
-        Some(subnet) => ranges_within(key6.name(), &v6, |ip| usable6(subnet, ip), subnet),
+        Some(subnet) => check_ranges_within(key6.name(), &v6, |ip| usable6(subnet, ip), subnet),
         None if v6.is_empty() => Ok(()),
         None => Err(invalid(key6.name(), "needs ipv6.gateway")),
     }
 }
 
 /// Checks that both ends of each range are usable host addresses in the subnet.
-fn ranges_within<T: Copy + std::fmt::Display>(
+fn check_ranges_within<T: Copy + std::fmt::Display>(
     key: &str,
     ranges: &[(T, T)],
     usable: impl Fn(T) -> bool,
@@ -170,7 +168,8 @@ fn check_logical(state: &ClusterState, network: &Network) -> Outcome {
         ));
     }
     if let Some(subnet) = network.subnet4() {
-        if subnet.prefix_len() > 29 || [subnet.network(), subnet.broadcast(), checker4(subnet)].contains(&subnet.addr())
+        if subnet.prefix_len() > 29
+            || [subnet.network(), subnet.broadcast(), health_check_address(subnet)].contains(&subnet.addr())
         {
             let why = format!("{subnet} is not the address of a router in a subnet with room (/29 or larger)");
             return Err(invalid(
@@ -179,7 +178,7 @@ fn check_logical(state: &ClusterState, network: &Network) -> Outcome {
             ));
         }
         let ranges = network.ranges(&logical::IPV4_DHCP_RANGES);
-        ranges_within(logical::IPV4_DHCP_RANGES.name(), &ranges, |ip| subnet.contains(&ip), subnet)?;
+        check_ranges_within(logical::IPV4_DHCP_RANGES.name(), &ranges, |ip| subnet.contains(&ip), subnet)?;
     }
     if let Some(subnet) = network.subnet6()
         && (subnet.prefix_len() > 64 || subnet.addr() == subnet.network())
@@ -189,10 +188,10 @@ fn check_logical(state: &ClusterState, network: &Network) -> Outcome {
             format!("{subnet} is not the address of a router in a subnet of at least /64"),
         ));
     }
-    lists(state, network)?;
-    listeners(state, network)?;
+    check_acls_exist(state, network)?;
+    check_listeners(state, network)?;
     for peer in network.peers.values() {
-        peering(state, network, peer)?;
+        check_peering(state, network, peer)?;
     }
     overlap::check_peers(state, network)?;
     let Some(id) = network.uplink() else {
@@ -202,13 +201,13 @@ fn check_logical(state: &ClusterState, network: &Network) -> Outcome {
         };
     };
     let Some(uplink) = state.networks.get(&id) else { return Err(not_found("uplink network", id.name)) };
-    has_space(state, network, uplink)
+    check_uplink_capacity(state, network, uplink)
 }
 
 /// Checks that the zones named by the network exist, and that no two forward zones belong to the same project. Networks
 /// of the default project may name zones of any project, because instances of other projects use these networks too.
 /// Networks of other projects may only name the zones that their own project uses.
-fn zones(state: &ClusterState, network: &Network) -> Outcome {
+fn check_zones(state: &ClusterState, network: &Network) -> Outcome {
     let of = state.zone_project(&network.project);
     let open = |zone: &&zone::Zone| network.project.is_default() || zone.project == of;
     let find = |key: &'static str, name: &str| {
@@ -235,9 +234,9 @@ fn zones(state: &ClusterState, network: &Network) -> Outcome {
 }
 
 /// Checks that the access control lists named by the network exist.
-fn lists(state: &ClusterState, network: &Network) -> Outcome {
+fn check_acls_exist(state: &ClusterState, network: &Network) -> Outcome {
     let (names, _) = acl::assigned(&network.config).map_err(|e| invalid(&e.key, e.why))?;
-    match names.into_iter().find(|name| !state.acls.contains_key(&network.beside(name.clone()))) {
+    match names.into_iter().find(|name| !state.acls.contains_key(&network.in_same_project(name.clone()))) {
         Some(missing) => Err(not_found("network ACL", missing)),
         None => Ok(()),
     }
@@ -245,22 +244,22 @@ fn lists(state: &ClusterState, network: &Network) -> Outcome {
 
 /// Checks forwards and load balancers: the network must be allowed to listen on their addresses, and their targets must
 /// be possible addresses of instances.
-fn listeners(state: &ClusterState, network: &Network) -> Outcome {
+fn check_listeners(state: &ClusterState, network: &Network) -> Outcome {
     for (ip, forward) in &network.forwards {
-        listen::allowed(state, network, *ip).map_err(|why| invalid("listen_address", why))?;
+        listen::check_listen_address(state, network, *ip).map_err(|why| invalid("listen_address", why))?;
         balance::check_forward(network, forward, state.feature_level).map_err(|e| invalid(&e.key, e.why))?;
         if network.balancers.contains_key(ip) {
             return Err(invalid("listen_address", format!("{ip} is the address of a forward and of a load balancer")));
         }
     }
     for (ip, balancer) in &network.balancers {
-        listen::allowed(state, network, *ip).map_err(|why| invalid("listen_address", why))?;
+        listen::check_listen_address(state, network, *ip).map_err(|why| invalid("listen_address", why))?;
         balance::check_balancer(network, balancer, state.feature_level).map_err(|e| invalid(&e.key, e.why))?;
     }
     Ok(())
 }
 
-fn peering(state: &ClusterState, network: &Network, peer: &Peer) -> Outcome {
+fn check_peering(state: &ClusterState, network: &Network, peer: &Peer) -> Outcome {
     let field = "target_network";
     let Some(target) = state.networks.get(&peer.target) else { return Err(not_found("network", &peer.target)) };
     if target.kind != NetworkKind::Ovn || target.is(network) {
@@ -273,7 +272,7 @@ fn peering(state: &ClusterState, network: &Network, peer: &Peer) -> Outcome {
 }
 
 /// Checks whether the uplink has an address left for the network's router.
-fn has_space(state: &ClusterState, network: &Network, uplink: &Network) -> Outcome {
+fn check_uplink_capacity(state: &ClusterState, network: &Network, uplink: &Network) -> Outcome {
     let name = &uplink.name;
     if uplink.kind == NetworkKind::Ovn {
         return Err(invalid("network", format!("{name} is of type ovn: an uplink is of type physical or bridge")));

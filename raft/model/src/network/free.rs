@@ -17,7 +17,7 @@ use crate::keys::bridge;
 pub(crate) struct Free<'a> {
     network: &'a Network,
     subnet: Ipv4Net,
-    /// Addresses that were returned, and that the state may not have yet.
+    /// Addresses that this search has returned, which may not be in the state yet.
     taken: BTreeSet<Ipv4Addr>,
     /// Addresses still to be tried.
     rest: Box<dyn Iterator<Item = u32>>,

@@ -10,12 +10,9 @@ use super::{Network, NetworkKind, port, subnet};
 use crate::ClusterState;
 use crate::keys::uplink;
 
-/// Whether the network may listen on an address. The uplink must assign the address to routers or have it routed to it,
-/// and nothing else may use it.
-///
-/// # Errors
-/// Gives the reason for the refusal and the current holder of the address.
-pub fn allowed(state: &ClusterState, network: &Network, ip: IpAddr) -> Result<(), String> {
+/// Checks that the network may listen on an address. The address must be in the uplink's router ranges or routes, and
+/// nothing else may use it. An error names the current holder, if any.
+pub fn check_listen_address(state: &ClusterState, network: &Network, ip: IpAddr) -> Result<(), String> {
     let Some(id) = network.uplink() else {
         return Err(format!("network {} has no uplink to listen on", network.name));
     };
@@ -62,37 +59,31 @@ pub fn allowed(state: &ClusterState, network: &Network, ip: IpAddr) -> Result<()
     Ok(())
 }
 
-/// Whether a bridge may have a forward on this address, regardless of other networks: a member can have the address,
-/// and it is outside the bridge's subnet.
-///
-/// # Errors
-/// Gives the reason for the refusal.
-pub(super) fn of_bridge(network: &Network, ip: IpAddr) -> Result<(), String> {
+/// Checks that a bridge may have a forward on this address, regardless of other networks: it must be a unicast address
+/// that a member can have, outside the bridge's subnet.
+pub(super) fn check_bridge_address(network: &Network, ip: IpAddr) -> Result<(), String> {
     let ordinary = match ip {
         IpAddr::V4(ip) => !ip.is_unspecified() && !ip.is_loopback() && !ip.is_multicast() && !ip.is_broadcast(),
         IpAddr::V6(ip) => {
             !ip.is_unspecified() && !ip.is_loopback() && !ip.is_multicast() && !ip.is_unicast_link_local()
         }
     };
-    match (ordinary, inside(network, ip)) {
+    match (ordinary, is_in_subnet(network, ip)) {
         (false, _) => Err(format!("{ip} is not an address that others can send to")),
         (true, true) => Err(format!("{ip} is in the subnet of network {} itself", network.name)),
         (true, false) => Ok(()),
     }
 }
 
-fn inside(network: &Network, ip: IpAddr) -> bool {
+fn is_in_subnet(network: &Network, ip: IpAddr) -> bool {
     match ip {
         IpAddr::V4(ip) => network.subnet4().is_some_and(|net| net.contains(&ip)),
         IpAddr::V6(ip) => network.subnet6().is_some_and(|net| net.contains(&ip)),
     }
 }
 
-/// Whether the listen address and ports of a bridge's forward are unused elsewhere.
-///
-/// # Errors
-/// Names the current holder.
-pub(crate) fn free_for_bridge(state: &ClusterState, network: &Network, forward: &Forward) -> Result<(), String> {
+/// Checks that the listen address and ports of a bridge's forward are unused elsewhere. An error names the holder.
+pub(crate) fn check_free_for_bridge(state: &ClusterState, network: &Network, forward: &Forward) -> Result<(), String> {
     let ip = forward.listen;
     for other in state.networks.values().filter(|other| !other.is(network)) {
         let name = other.shown_to(network);
@@ -100,14 +91,15 @@ pub(crate) fn free_for_bridge(state: &ClusterState, network: &Network, forward: 
             IpAddr::V4(ip) => subnet::router4(other, ip).is_ok(),
             IpAddr::V6(ip) => !other.ranges(&uplink::IPV6_OVN_RANGES).is_empty() && subnet::router6(other, ip).is_ok(),
         };
-        match () {
-            () if listens(other, ip) => return Err(format!("{ip} is listened on by {name}")),
-            () if routers => return Err(format!("{ip} is for routers of networks behind {name}")),
-            // Members have addresses in the subnet of an uplink, but only the gateway address in other subnets.
-            () if other.kind != NetworkKind::Physical && inside(other, ip) => {
-                return Err(format!("{ip} is in the subnet of {name}"));
-            }
-            () => {}
+        if listens(other, ip) {
+            return Err(format!("{ip} is listened on by {name}"));
+        }
+        if routers {
+            return Err(format!("{ip} is for routers of networks behind {name}"));
+        }
+        // Members have addresses in the subnet of an uplink, but only the gateway address in other subnets.
+        if other.kind != NetworkKind::Physical && is_in_subnet(other, ip) {
+            return Err(format!("{ip} is in the subnet of {name}"));
         }
     }
     for member in state.members.values() {
@@ -125,7 +117,7 @@ pub(crate) fn free_for_bridge(state: &ClusterState, network: &Network, forward: 
 
 /// Whether routers on this uplink answer for every address behind them (`ovn.ingress_mode=l2proxy`). Otherwise the next
 /// hop has routes to these addresses.
-pub fn answered(uplink: &Network) -> bool {
+pub fn uses_l2_proxy(uplink: &Network) -> bool {
     uplink::OVN_INGRESS_MODE.of(&uplink.config) != "routed"
 }
 
@@ -133,7 +125,7 @@ pub fn answered(uplink: &Network) -> bool {
 pub const PROXIED_BITS: u8 = 6;
 
 /// Returns every address of an external route, or none if the route is too large to answer for.
-pub fn each(route: &IpNet) -> impl Iterator<Item = IpAddr> + use<> {
+pub fn proxied_addresses(route: &IpNet) -> impl Iterator<Item = IpAddr> + use<> {
     let bits = route.max_prefix_len() - route.prefix_len();
     let count: u32 = if bits <= PROXIED_BITS { 1 << bits } else { 0 };
     let first = route.network();
@@ -175,7 +167,7 @@ mod tests {
             };
             let config = testing::map(rest);
             let forward = Forward { listen, description, config, ports: vec![port], generation: Generation(1) };
-            free_for_bridge(&state, &network, &forward)
+            check_free_for_bridge(&state, &network, &forward)
         };
         let rest = [("target_address", "10.0.0.9")];
         assert_eq!(verdict("192.0.2.1", Transport::Tcp, "80,443", &[]), Ok(()));

@@ -1,4 +1,4 @@
-//! Where proxies with `nat=true` lead: the firewall of the member sends their packets to an interface of the instance.
+//! Targets of proxies with `nat=true`, whose packets the member's firewall forwards to an interface of the instance.
 
 use std::net::IpAddr;
 
@@ -9,27 +9,28 @@ use crate::device::{Device, Nic, Parent, Proxy};
 use crate::keys::{InvalidKey, nic, proxy};
 use crate::{ClusterState, ProjectName};
 
-/// An interface to which such a proxy leads.
+/// The interface address to which a NAT proxy forwards.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Target {
     pub ip: IpAddr,
-    /// The addresses that reach the interface without the member: the subnet of its bridge, or only its own.
+    /// The addresses that reach the interface without being routed by the member: its bridge's subnet, or only its own.
     pub subnet: IpNet,
 }
 
-/// Returns where a proxy of an instance with these `devices` leads; `None` without `nat=true`. The address must be
-/// fixed: any other might belong to another instance tomorrow. `0.0.0.0` and `[::]` stand for the first fixed one.
-///
-/// # Errors
-/// The instance has no such interface.
+/// Returns the target of a proxy of an instance with these `devices`; `None` without `nat=true`. The `connect` address
+/// must be the fixed address of an interface, because a dynamic one could be reassigned to another instance. `0.0.0.0`
+/// and `[::]` stand for the first fixed address.
 pub fn target(
     state: &ClusterState,
     project: &ProjectName,
     devices: &[(String, Device)],
     proxy: &Proxy,
 ) -> Result<Option<Target>, InvalidKey> {
-    let Some(ip) = proxy.connect.ports().map(|ports| ports.ip).filter(|_| proxy.nat) else { return Ok(None) };
-    let mut all = devices.iter().filter_map(|(_, device)| reached(state, project, device.nic()?, ip.is_ipv4()));
+    if !proxy.nat {
+        return Ok(None);
+    }
+    let Some(ip) = proxy.connect.ports().map(|ports| ports.ip) else { return Ok(None) };
+    let mut all = devices.iter().filter_map(|(_, device)| fixed_target(state, project, device.nic()?, ip.is_ipv4()));
     if let Some(found) = all.find(|found| ip.is_unspecified() || found.ip == ip) {
         return Ok(Some(found));
     }
@@ -43,7 +44,7 @@ pub fn target(
 }
 
 /// Returns the fixed address of an interface, if the member reaches it.
-fn reached(state: &ClusterState, project: &ProjectName, nic: &Nic, ipv4: bool) -> Option<Target> {
+fn fixed_target(state: &ClusterState, project: &ProjectName, nic: &Nic, ipv4: bool) -> Option<Target> {
     let ip = if ipv4 { IpAddr::V4(nic.ipv4?) } else { IpAddr::V6(nic.ipv6?) };
     let network = match &nic.parent {
         Parent::Network(_) => Some(state.network_on(project, nic)?),

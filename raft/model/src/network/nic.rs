@@ -9,7 +9,7 @@ use std::net::{Ipv4Addr, Ipv6Addr};
 
 use ipnet::IpNet;
 
-use super::check::BEYOND;
+use super::check::OVN_ONLY_REASON;
 use super::subnet::{usable4, usable6};
 use super::{Network, NetworkKind, listen};
 use crate::acl::KEYS;
@@ -36,7 +36,7 @@ const BRIDGED_KEYS: &[&str] =
 type Properties = BTreeMap<String, String>;
 
 /// Checks whether an interface, read from `properties`, may be attached to the network.
-pub(crate) fn on(
+pub(crate) fn check_on_network(
     state: &ClusterState,
     network: &Network,
     properties: &Properties,
@@ -46,27 +46,29 @@ pub(crate) fn on(
     let name = &network.name;
     match network.kind {
         NetworkKind::Bridge => {
-            bridged(state, Some(network), properties, device)?;
-            return guarded(state, network, device);
+            check_bridged(state, Some(network), properties, device)?;
+            return check_bridge_acls(state, network, device);
         }
         NetworkKind::Physical => {
             return bad("network", format!("{name} is an uplink: use a network of type ovn on it, or a bridge"));
         }
-        NetworkKind::Ovn => without(BRIDGED_KEYS, properties, "only works on bridges")?,
+        NetworkKind::Ovn => check_keys_unset(BRIDGED_KEYS, properties, "only works on bridges")?,
     }
     if let Some(key) = device.filter.omitted() {
         return bad(key, "none only works on bridges: use a network without such addresses".into());
     }
-    fits(network, device.ipv4, device.ipv6)?;
+    check_fixed_addresses(network, device.ipv4, device.ipv6)?;
     let logical = &device.logical;
-    if let Some(missing) = logical.acls.iter().find(|name| !state.acls.contains_key(&network.beside((*name).clone()))) {
+    if let Some(missing) =
+        logical.acls.iter().find(|name| !state.acls.contains_key(&network.in_same_project((*name).clone())))
+    {
         return bad(KEYS[0], format!("there is no network ACL {missing}"));
     }
-    routes(state, network, logical)
+    check_routes(state, network, logical)
 }
 
 /// Checks that fixed addresses are ones that the network can assign.
-fn fits(network: &Network, ipv4: Option<Ipv4Addr>, ipv6: Option<Ipv6Addr>) -> Result<(), InvalidKey> {
+fn check_fixed_addresses(network: &Network, ipv4: Option<Ipv4Addr>, ipv6: Option<Ipv6Addr>) -> Result<(), InvalidKey> {
     let bad = |key: &str, why: String| Err(InvalidKey { key: key.into(), why });
     let name = &network.name;
     if let Some(ip) = ipv4 {
@@ -99,16 +101,16 @@ fn fits(network: &Network, ipv4: Option<Ipv4Addr>, ipv6: Option<Ipv6Addr>) -> Re
     Ok(())
 }
 
-fn without(keys: &[&str], properties: &Properties, why: &str) -> Result<(), InvalidKey> {
+fn check_keys_unset(keys: &[&str], properties: &Properties, why: &str) -> Result<(), InvalidKey> {
     match keys.iter().find(|key| properties.get(**key).is_some_and(|v| !v.is_empty())) {
         Some(key) => Err(InvalidKey { key: (*key).into(), why: why.into() }),
         None => Ok(()),
     }
 }
 
-/// Checks an interface that is on no managed network. Clients of LXD 5.0 take networks of type ovn for interfaces of the
-/// member, and share them.
-pub(crate) fn unmanaged(
+/// Checks an interface that does not name a managed network. Clients of LXD 5.0 mistake networks of type ovn for host
+/// interfaces, and attach to them with macvlan; that is refused.
+pub(crate) fn check_unmanaged(
     state: &ClusterState,
     project: &ProjectName,
     properties: &Properties,
@@ -121,16 +123,16 @@ pub(crate) fn unmanaged(
         let why = format!("{name} is a network of type ovn: use network={name}, without nictype and parent");
         return Err(InvalidKey { key: nic::PARENT.name().into(), why });
     }
-    bridged(state, None, properties, device)?;
+    check_bridged(state, None, properties, device)?;
     match state.network_on(project, device) {
         Some(_) => Ok(()),
-        None => without(ROUTE_KEYS, properties, "only works on managed networks: add the route on the host"),
+        None => check_keys_unset(ROUTE_KEYS, properties, "only works on managed networks: add the route on the host"),
     }
 }
 
 /// Checks an interface on a bridge. Keys of logical networks are refused, and IP filtering needs addresses that are
 /// known in advance. Without a network, the interface is on an unmanaged bridge of the host.
-fn bridged(
+fn check_bridged(
     state: &ClusterState,
     network: Option<&Network>,
     properties: &Properties,
@@ -138,54 +140,56 @@ fn bridged(
 ) -> Result<(), InvalidKey> {
     let filter = device.filter;
     let logical = if state.feature_level < LEVEL_10 { ROUTE_KEYS } else { EXTERNAL_KEYS };
-    without(logical, properties, "only works on networks of type ovn")?;
+    check_keys_unset(logical, properties, "only works on networks of type ovn")?;
     if network.is_none() {
-        without(&KEYS, properties, "only works on managed networks")?;
+        check_keys_unset(&KEYS, properties, "only works on managed networks")?;
     }
     let bad = |key: &str, why: &str| Err(InvalidKey { key: key.into(), why: why.into() });
     let derived = network.and_then(Network::subnet6).is_some_and(|net| net.prefix_len() <= 64);
-    match () {
-        () if filter.ipv4 && !device.fixes_ipv4() && !network.is_some_and(Network::assigns_ipv4) => {
-            bad(nic::SECURITY_IPV4_FILTERING.name(), "needs ipv4.address")
-        }
-        () if filter.ipv6 && !device.fixes_ipv6() && !derived => bad(
+    if filter.ipv4 && !device.fixes_ipv4() && !network.is_some_and(Network::assigns_ipv4) {
+        return bad(nic::SECURITY_IPV4_FILTERING.name(), "needs ipv4.address");
+    }
+    if filter.ipv6 && !device.fixes_ipv6() && !derived {
+        return bad(
             nic::SECURITY_IPV6_FILTERING.name(),
             "needs ipv6.address, or a network with an IPv6 subnet of up to /64",
-        ),
-        () => Ok(()),
+        );
     }
+    Ok(())
 }
 
 /// Checks the ACLs of an interface on a bridge. Rules identify the interface by its addresses, so these must not
 /// change.
-fn guarded(state: &ClusterState, network: &Network, device: &Nic) -> Result<(), InvalidKey> {
+fn check_bridge_acls(state: &ClusterState, network: &Network, device: &Nic) -> Result<(), InvalidKey> {
     let Nic { filter, logical, .. } = device;
     let bad = |why: String| Err(InvalidKey { key: KEYS[0].into(), why });
     if !logical.is_guarded() {
         return Ok(());
     }
     for name in &logical.acls {
-        let Some(acl) = state.acls.get(&network.beside(name.clone())) else {
+        let Some(acl) = state.acls.get(&network.in_same_project(name.clone())) else {
             return bad(format!("there is no network ACL {name}"));
         };
-        if let Some(field) = acl.beyond_bridges() {
-            return bad(format!("{field} of network ACL {name} is about more than addresses: {BEYOND}"));
+        if let Some(field) = acl.ovn_only_field() {
+            return bad(format!("{field} of network ACL {name} is about more than addresses: {OVN_ONLY_REASON}"));
         }
     }
     let derived = network.subnet6().is_none_or(|net| net.prefix_len() <= 64);
-    match () {
-        () if filter.mac == Some(false) => bad("needs security.mac_filtering".into()),
-        () if network.subnet4().is_some() && !device.fixes_ipv4() && !network.assigns_ipv4() => {
-            bad("needs ipv4.address, on a bridge".into())
-        }
-        () if !device.fixes_ipv6() && !derived => bad("needs ipv6.address, on a bridge with this subnet".into()),
-        () => Ok(()),
+    if filter.mac == Some(false) {
+        return bad("needs security.mac_filtering".into());
     }
+    if network.subnet4().is_some() && !device.fixes_ipv4() && !network.assigns_ipv4() {
+        return bad("needs ipv4.address, on a bridge".into());
+    }
+    if !device.fixes_ipv6() && !derived {
+        return bad("needs ipv6.address, on a bridge with this subnet".into());
+    }
+    Ok(())
 }
 
 /// Checks subnets behind an instance: they must not overlap the subnet of any network, and external routes must be
 /// within the subnets that are routed to the uplink.
-fn routes(state: &ClusterState, network: &Network, logical: &Logical) -> Result<(), InvalidKey> {
+fn check_routes(state: &ClusterState, network: &Network, logical: &Logical) -> Result<(), InvalidKey> {
     let key = |net: &IpNet, external: bool| {
         let key = match (net.addr().is_ipv4(), external) {
             (true, false) => nic::IPV4_ROUTES,
@@ -209,14 +213,14 @@ fn routes(state: &ClusterState, network: &Network, logical: &Logical) -> Result<
     }
     let uplink = network.uplink().and_then(|name| state.networks.get(&name));
     let open = uplink.map(Network::routes).unwrap_or_default();
-    let answered = uplink.is_some_and(listen::answered);
+    let answered = uplink.is_some_and(listen::uses_l2_proxy);
     for route in &logical.external_routes {
         let bad = |why: String| Err(InvalidKey { key: key(route, true), why });
         if !open.iter().any(|net| net.contains(route)) {
             let name = &network.name;
             return bad(format!("{route} is not within ipv4.routes or ipv6.routes of the uplink of network {name}"));
         }
-        if answered && listen::each(route).next().is_none() {
+        if answered && listen::proxied_addresses(route).next().is_none() {
             let least = route.max_prefix_len() - listen::PROXIED_BITS;
             return bad(format!(
                 "{route} is too large: at most /{least}, unless the uplink has ovn.ingress_mode=routed"
@@ -244,7 +248,7 @@ mod tests {
         let verdict = |parent: &str| {
             let properties = map(&[("type", "nic"), ("nictype", "macvlan"), ("parent", parent)]);
             let device = device::parse(&properties).unwrap();
-            let checked = unmanaged(&state, &ProjectName::default_project(), &properties, device.nic().unwrap());
+            let checked = check_unmanaged(&state, &ProjectName::default_project(), &properties, device.nic().unwrap());
             checked.map_err(|wrong| wrong.key)
         };
         assert_eq!((verdict("inner"), verdict("eth0")), (Err("parent".into()), Ok(())));

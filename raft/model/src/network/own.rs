@@ -29,13 +29,13 @@ impl ClusterState {
     }
 
     /// Resolves the name of a network, an access control list or an address set as used in a project.
-    pub fn meant<N: Clone>(&self, project: &ProjectName, name: &N) -> InProject<N> {
+    pub fn resolve_network_name<N: Clone>(&self, project: &ProjectName, name: &N) -> InProject<N> {
         InProject { project: self.network_project(project), name: name.clone() }
     }
 
     /// Returns the network that `name` refers to in a project.
     pub fn network_of(&self, project: &ProjectName, name: &NetworkName) -> Option<&Network> {
-        self.networks.get(&self.meant(project, name))
+        self.networks.get(&self.resolve_network_name(project, name))
     }
 
     /// Returns the managed network that an interface in a project is on. A managed bridge can also be named as a bridge
@@ -67,7 +67,7 @@ impl ClusterState {
 }
 
 /// Refuses bridges and uplinks outside the default project: they belong to the hosts, which all projects share.
-pub(super) fn kind(network: &Network) -> Outcome {
+pub(super) fn check_kind(network: &Network) -> Outcome {
     match network.kind {
         NetworkKind::Ovn => Ok(()),
         NetworkKind::Bridge | NetworkKind::Physical if network.project.is_default() => Ok(()),

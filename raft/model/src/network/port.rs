@@ -41,7 +41,10 @@ impl Port<'_> {
     pub fn addresses(&self) -> (Option<Ipv4Addr>, Option<Ipv6Addr>) {
         let (ipv4, ipv6) = self.address.map_or((None, None), |held| (held.ipv4, held.ipv6));
         let is_derived = self.network.spans() && !self.filter.no_ipv6 && bridge::IPV6_DHCP.of(&self.network.config);
-        (ipv4, ipv6.or_else(|| eui64(self.network.subnet6().filter(|_| is_derived)?, self.mac?)))
+        if !is_derived {
+            return (ipv4, ipv6);
+        }
+        (ipv4, ipv6.or_else(|| eui64(self.network.subnet6()?, self.mac?)))
     }
 }
 
@@ -51,7 +54,7 @@ pub fn is_primary(instance: &Instance, device: &str, nic: &Nic) -> bool {
     name.map_or(device, String::as_str) == "eth0"
 }
 
-/// Selects networks.
+/// Predicate that selects networks.
 type Networks = fn(&Network) -> bool;
 
 fn is_logical(network: &Network) -> bool {
@@ -65,15 +68,15 @@ pub(crate) fn has_ports(network: &Network) -> bool {
 
 /// Returns the ports of one instance on logical networks, in device order.
 pub fn of<'a>(state: &'a ClusterState, instance: &'a Instance) -> Vec<Port<'a>> {
-    of_on(state, instance, is_logical)
+    instance_ports_on(state, instance, is_logical)
 }
 
-/// Returns the same, and its ports on bridges that span the cluster.
+/// Returns the ports of one instance on logical networks and on bridges that span the cluster.
 pub fn addressed<'a>(state: &'a ClusterState, instance: &'a Instance) -> Vec<Port<'a>> {
-    of_on(state, instance, has_ports)
+    instance_ports_on(state, instance, has_ports)
 }
 
-fn of_on<'a>(state: &'a ClusterState, instance: &'a Instance, on: Networks) -> Vec<Port<'a>> {
+fn instance_ports_on<'a>(state: &'a ClusterState, instance: &'a Instance, on: Networks) -> Vec<Port<'a>> {
     let devices = state.expanded_devices(&instance.project, &instance.spec);
     devices.into_iter().filter_map(|(name, p)| port(state, instance, &name, &device::parse(&p).ok()?, on)).collect()
 }
@@ -81,16 +84,16 @@ fn of_on<'a>(state: &'a ClusterState, instance: &'a Instance, on: Networks) -> V
 /// Returns the ports on logical networks of all instances that have an owner and are not being deleted, in instance
 /// order.
 pub fn all(state: &ClusterState) -> Vec<Port<'_>> {
-    all_on(state, is_logical)
+    all_ports_on(state, is_logical)
 }
 
-/// Returns the same for bridges that span the cluster.
+/// Like [`all`], for bridges that span the cluster.
 pub fn spanning(state: &ClusterState) -> Vec<Port<'_>> {
-    all_on(state, Network::spans)
+    all_ports_on(state, Network::spans)
 }
 
 /// Most instances take their interfaces from the same few profiles, so each combination of profiles is parsed only once.
-fn all_on(state: &ClusterState, on: Networks) -> Vec<Port<'_>> {
+fn all_ports_on(state: &ClusterState, on: Networks) -> Vec<Port<'_>> {
     let mut known: BTreeMap<(&ProjectName, &[ProfileName]), BTreeMap<String, Device>> = BTreeMap::new();
     let mut ports = Vec::new();
     if !state.networks.values().any(on) {
@@ -126,7 +129,7 @@ fn port<'a>(
 ) -> Option<Port<'a>> {
     let nic = device.nic()?;
     let network = state.network_on(&instance.project, nic).filter(|network| on(network))?;
-    // A new subnet of a bridge leaves fixed addresses behind: their interfaces get others.
+    // After a bridge's subnet has changed, fixed addresses that no longer fit are ignored, and new ones are assigned.
     let fits4 = |ip: &Ipv4Addr| is_logical(network) || network.subnet4().is_some_and(|net| usable4(network, net, *ip));
     let fits6 = |ip: &Ipv6Addr| is_logical(network) || network.subnet6().is_some_and(|net| usable6(net, *ip));
     Some(Port {

@@ -54,8 +54,8 @@ pub(super) fn check(network: &Network) -> Outcome {
     }
 }
 
-/// Parses the text of `/proc/net/route` into interfaces and their subnets. Routes to a /8 or more are left out: they do
-/// not say which parts of it are in use.
+/// Parses the text of `/proc/net/route` into interfaces and their subnets. Routes to a /8 or a larger subnet are left
+/// out, because they do not show which parts of it are in use.
 pub fn host_routes(text: &str) -> impl Iterator<Item = (&str, Ipv4Net)> {
     let address = |hex: &str| u32::from_str_radix(hex, 16).ok().map(|raw| Ipv4Addr::from(raw.to_ne_bytes()));
     text.lines().filter_map(move |line| {

@@ -8,14 +8,16 @@ use ipnet::{IpNet, Ipv4Net, Ipv6Net};
 use std::net::{Ipv4Addr, Ipv6Addr};
 
 /// Returns the last usable address of a subnet. Health checks of load balancers are sent from it.
-pub fn checker4(subnet: Ipv4Net) -> Ipv4Addr {
+pub fn health_check_address(subnet: Ipv4Net) -> Ipv4Addr {
     Ipv4Addr::from(u32::from(subnet.broadcast()).saturating_sub(1))
 }
 
 /// Whether an interface may have this address: in the subnet, not the gateway's, and not reserved.
 pub fn usable4(network: &Network, subnet: Ipv4Net, ip: Ipv4Addr) -> bool {
     let special = [subnet.network(), subnet.broadcast(), subnet.addr()];
-    subnet.contains(&ip) && !special.contains(&ip) && !(network.kind == NetworkKind::Ovn && ip == checker4(subnet))
+    subnet.contains(&ip)
+        && !special.contains(&ip)
+        && !(network.kind == NetworkKind::Ovn && ip == health_check_address(subnet))
 }
 
 /// Whether an interface may have this IPv6 address: in the subnet, not the gateway's, and not reserved.
@@ -27,10 +29,7 @@ pub(super) fn within<T: PartialOrd>(ranges: &[(T, T)], ip: T) -> bool {
     ranges.iter().any(|(first, last)| *first <= ip && ip <= *last)
 }
 
-/// Whether a router may have this address on the uplink.
-///
-/// # Errors
-/// Gives the reason for the refusal.
+/// Checks that a router may have this IPv4 address on the uplink.
 pub fn router4(uplink: &Network, ip: Ipv4Addr) -> Result<(), String> {
     let Some(subnet) = uplink.subnet4() else { return Err(format!("network {} has no IPv4", uplink.name)) };
     if within(&uplink.ranges(&bridge::IPV4_OVN_RANGES), ip) && usable4(uplink, subnet, ip) {
@@ -40,10 +39,7 @@ pub fn router4(uplink: &Network, ip: Ipv4Addr) -> Result<(), String> {
     }
 }
 
-/// Whether a router may have this IPv6 address on the uplink. Without ranges, the whole subnet is allowed.
-///
-/// # Errors
-/// Gives the reason for the refusal.
+/// Checks that a router may have this IPv6 address on the uplink. Without ranges, the whole subnet is allowed.
 pub fn router6(uplink: &Network, ip: Ipv6Addr) -> Result<(), String> {
     let Some(subnet) = uplink.subnet6() else { return Err(format!("network {} has no IPv6", uplink.name)) };
     let ranges = uplink.ranges(&keys::uplink::IPV6_OVN_RANGES);

@@ -1,6 +1,6 @@
 //! Tunnels from a bridge to bridges of other hosts: `tunnel.NAME.*`.
 //!
-//! As with LXD and Incus, clients may set the keys one by one. A tunnel exists once it has all that it needs.
+//! As with LXD and Incus, clients may set the keys one by one. A tunnel is created once all required keys are set.
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr};
@@ -11,7 +11,7 @@ use crate::NetworkName;
 use crate::keys::{Family, bridge};
 use crate::rejected::{Outcome, invalid};
 
-/// A tunnel, as the member makes it.
+/// The settings with which a member creates a tunnel.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Tunnel {
     pub protocol: Protocol,
@@ -28,7 +28,7 @@ pub struct Tunnel {
 pub enum Protocol {
     Gre,
     Vxlan {
-        /// All ends have the same.
+        /// The VXLAN network identifier, which is the same on all ends.
         id: u32,
         port: u16,
         /// The interface that its packets leave by; `None` leaves that to the member's routes.
@@ -36,17 +36,17 @@ pub enum Protocol {
     },
 }
 
-/// The group, id and port that LXD and Incus use. The port is Linux's own, older than the official one.
-const GROUP: IpAddr = IpAddr::V4(Ipv4Addr::new(239, 0, 0, 1));
-const ID: u32 = 1;
-const PORT: u16 = 8472;
+/// The defaults of LXD and Incus for the multicast group, the id and the port. The port is Linux's, not the IANA one.
+const DEFAULT_GROUP: IpAddr = IpAddr::V4(Ipv4Addr::new(239, 0, 0, 1));
+const DEFAULT_VNI: u32 = 1;
+const DEFAULT_PORT: u16 = 8472;
 /// TTL of packets to a single host.
-const HOPS: u8 = 64;
+const UNICAST_TTL: u8 = 64;
 
 /// Keys that only tunnels with VXLAN have.
-const OF_VXLAN: [&Family; 4] =
+const VXLAN_KEYS: [&Family; 4] =
     [&bridge::TUNNEL_GROUP, &bridge::TUNNEL_ID, &bridge::TUNNEL_INTERFACE, &bridge::TUNNEL_PORT];
-const OF_ALL: [&Family; 4] =
+const COMMON_KEYS: [&Family; 4] =
     [&bridge::TUNNEL_LOCAL, &bridge::TUNNEL_PROTOCOL, &bridge::TUNNEL_REMOTE, &bridge::TUNNEL_TTL];
 
 type Config = BTreeMap<String, String>;
@@ -68,10 +68,7 @@ pub fn incomplete(config: &Config) -> Vec<String> {
     all(config).filter_map(warning).collect()
 }
 
-/// Checks the tunnels of a bridge.
-///
-/// # Errors
-/// Refuses a key that does not go with the others, and a name that is too long for an interface.
+/// Checks the tunnels of a bridge. Refuses conflicting keys, and a name that is too long for an interface.
 pub(crate) fn check(network: &Network) -> Outcome {
     all(&network.config).try_for_each(|keys| {
         keys.check_name(network)?;
@@ -85,7 +82,7 @@ fn interface(network: &Network, tunnel: &str) -> String {
 
 /// Returns the keys of each tunnel.
 fn all(config: &Config) -> impl Iterator<Item = Keys<'_>> {
-    let set = OF_ALL.into_iter().chain(OF_VXLAN).flat_map(|key| key.of(config).map(move |found| (key, found)));
+    let set = COMMON_KEYS.into_iter().chain(VXLAN_KEYS).flat_map(|key| key.of(config).map(move |found| (key, found)));
     let named = set.filter(|(_, (_, value))| !value.is_empty()).map(|(key, (name, _))| (name, key));
     let tunnels: BTreeMap<&str, &'static Family> = named.collect();
     tunnels.into_iter().map(move |(name, any)| Keys { name, any, config })
@@ -94,7 +91,7 @@ fn all(config: &Config) -> impl Iterator<Item = Keys<'_>> {
 /// The keys of one tunnel.
 struct Keys<'a> {
     name: &'a str,
-    /// One that is set.
+    /// Any key of the tunnel that is set, to be named in errors.
     any: &'static Family,
     config: &'a Config,
 }
@@ -115,8 +112,8 @@ impl Keys<'_> {
             None => return Err(bridge::TUNNEL_PROTOCOL.with(self.name)),
             Some("gre") => Protocol::Gre,
             Some(_) => Protocol::Vxlan {
-                id: self.get(&bridge::TUNNEL_ID).unwrap_or(ID),
-                port: self.get::<u16>(&bridge::TUNNEL_PORT).filter(|port| *port != 0).unwrap_or(PORT),
+                id: self.get(&bridge::TUNNEL_ID).unwrap_or(DEFAULT_VNI),
+                port: self.get::<u16>(&bridge::TUNNEL_PORT).filter(|port| *port != 0).unwrap_or(DEFAULT_PORT),
                 interface: self.get(&bridge::TUNNEL_INTERFACE),
             },
         };
@@ -124,11 +121,11 @@ impl Keys<'_> {
         let remote = match (end, &protocol, local) {
             (Some(end), _, _) => end,
             (None, Protocol::Gre, _) => return Err(bridge::TUNNEL_REMOTE.with(self.name)),
-            // There is no usual group for IPv6.
+            // There is no default multicast group for IPv6.
             (None, Protocol::Vxlan { .. }, Some(IpAddr::V6(_))) => return Err(bridge::TUNNEL_GROUP.with(self.name)),
-            (None, Protocol::Vxlan { .. }, Some(IpAddr::V4(_)) | None) => GROUP,
+            (None, Protocol::Vxlan { .. }, Some(IpAddr::V4(_)) | None) => DEFAULT_GROUP,
         };
-        let ttl = self.get(&bridge::TUNNEL_TTL).unwrap_or(if remote.is_multicast() { 1 } else { HOPS });
+        let ttl = self.get(&bridge::TUNNEL_TTL).unwrap_or(if remote.is_multicast() { 1 } else { UNICAST_TTL });
         Ok(Tunnel { protocol, local, remote, ttl })
     }
 
@@ -146,7 +143,7 @@ impl Keys<'_> {
         let [local, remote, group] =
             [&bridge::TUNNEL_LOCAL, &bridge::TUNNEL_REMOTE, &bridge::TUNNEL_GROUP].map(|key| self.get::<IpAddr>(key));
         if self.text(&bridge::TUNNEL_PROTOCOL) == Some("gre")
-            && let Some(key) = OF_VXLAN.into_iter().find(|key| self.text(key).is_some())
+            && let Some(key) = VXLAN_KEYS.into_iter().find(|key| self.text(key).is_some())
         {
             return wrong(key, "does not work with the protocol gre".into());
         }
@@ -161,7 +158,10 @@ impl Keys<'_> {
                 return wrong(&bridge::TUNNEL_REMOTE, format!("{ip} is a multicast address: give it as group"));
             }
             (None, Some(ip)) if !ip.is_multicast() => {
-                return wrong(&bridge::TUNNEL_GROUP, format!("{ip} is not a multicast address such as {GROUP}"));
+                return wrong(
+                    &bridge::TUNNEL_GROUP,
+                    format!("{ip} is not a multicast address such as {DEFAULT_GROUP}"),
+                );
             }
             (Some(_), None) | (None, _) => {}
         }

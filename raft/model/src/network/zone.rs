@@ -24,7 +24,7 @@ pub const FORWARD: &str = bridge::DNS_ZONE_FORWARD.name();
 pub const REVERSE4: &str = bridge::DNS_ZONE_REVERSE_IPV4.name();
 pub const REVERSE6: &str = bridge::DNS_ZONE_REVERSE_IPV6.name();
 /// Maximum length of a DNS name (RFC 1035, 2.3.4), as text without the trailing dot.
-const LONGEST: usize = 253;
+const MAX_NAME_LENGTH: usize = 253;
 
 /// Entries that users added to a zone under one name.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -114,10 +114,7 @@ pub fn peer_key(key: &str) -> Option<(&str, PeerField)> {
     (!name.is_empty() && name.len() <= 63 && name.bytes().all(plain)).then_some((name, field))
 }
 
-/// Checks a zone and its records by themselves.
-///
-/// # Errors
-/// Names the invalid key or field.
+/// Checks a zone and its records by themselves. An error names the invalid key or field.
 pub fn check(zone: &Zone, level: u32) -> Result<(), InvalidKey> {
     let bad = |key: &str, why: String| InvalidKey { key: key.into(), why };
     if let Err(wrong) = keys::validate(keys::zone::TABLE, &zone.config, level)
@@ -135,7 +132,7 @@ pub fn check(zone: &Zone, level: u32) -> Result<(), InvalidKey> {
             }
             // Leave the secret out of the message, which is logged and sent to the client.
             Some((name, PeerField::Key)) => match entry::base64(value) {
-                Some(secret) if !secret.is_empty() => fits(zone, &format!("{}_{name}", zone.name)),
+                Some(secret) if !secret.is_empty() => check_name_length(zone, &format!("{}_{name}", zone.name)),
                 Some(_) | None => Err("is not a secret in base64".to_owned()),
             },
         };
@@ -144,8 +141,8 @@ pub fn check(zone: &Zone, level: u32) -> Result<(), InvalidKey> {
     zone.records.values().try_for_each(|record| check_record(zone, record, level))
 }
 
-fn fits(zone: &Zone, name: &str) -> Result<(), String> {
-    if name.len() <= LONGEST && name.split('.').all(|label| label.len() <= 63) {
+fn check_name_length(zone: &Zone, name: &str) -> Result<(), String> {
+    if name.len() <= MAX_NAME_LENGTH && name.split('.').all(|label| label.len() <= 63) {
         Ok(())
     } else {
         Err(format!("{name:?} is too long for the DNS; the zone is {}", zone.name))
@@ -154,7 +151,7 @@ fn fits(zone: &Zone, name: &str) -> Result<(), String> {
 
 fn check_record(zone: &Zone, record: &Record, level: u32) -> Result<(), InvalidKey> {
     let bad = |key: &str, why: String| InvalidKey { key: key.into(), why };
-    fits(zone, &format!("{}.{}", record.name, zone.name)).map_err(|why| bad("name", why))?;
+    check_name_length(zone, &format!("{}.{}", record.name, zone.name)).map_err(|why| bad("name", why))?;
     if let Err(wrong) = keys::validate(keys::zone_record::TABLE, &record.config, level)
         && let Some(first) = wrong.into_iter().next()
     {
@@ -168,7 +165,7 @@ fn check_record(zone: &Zone, record: &Record, level: u32) -> Result<(), InvalidK
             return Err(bad(&field("value"), format!("{} {:?} is there twice", entry.kind, entry.value)));
         }
         if let Some(host) = data.host().filter(|host| *host != "@" && !host.ends_with('.')) {
-            fits(zone, &format!("{host}.{}", zone.name)).map_err(|why| bad(&field("value"), why))?;
+            check_name_length(zone, &format!("{host}.{}", zone.name)).map_err(|why| bad(&field("value"), why))?;
         }
         // RFC 1034, 3.6.2: a CNAME is the only record of its name.
         if matches!(data, Data::Cname(_)) && (record.entries.len() > 1 || record.name.as_str() == "@") {

@@ -6,7 +6,7 @@ use crate::keys::project::{LIMITS_DISK, RESTRICTED_BACKUPS, RESTRICTED_SNAPSHOTS
 use crate::project::Project;
 use crate::{ClusterState, restriction};
 
-/// Lowest limits that a project gets if it has none.
+/// Minimum values of the limits that a project gets if it has none.
 const DEFAULT_SNAPSHOTS: u64 = 100;
 const DEFAULT_BACKUPS: u64 = 10;
 
@@ -24,8 +24,8 @@ pub fn missing_counts(project: &Project) -> Vec<Resource> {
         .collect()
 }
 
-/// Sets the limits that a stored project lacks. They leave room for as many again as it has, so that schedules with an
-/// expiry continue. Returns whether the project was changed.
+/// Sets the limits that a stored project lacks. Each is at least twice the current count, so that scheduled snapshots
+/// and backups with an expiry continue. Returns whether the project was changed.
 pub fn add_missing_counts(state: &ClusterState, project: &mut Project) -> bool {
     let missing = missing_counts(project);
     for resource in &missing {

@@ -1,7 +1,7 @@
 //! Saved memory of virtual machines, as disk space.
 //!
-//! Its size is recorded when the save is requested, and the agent writes no more than that. A later change of the
-//! configuration therefore does not lower what it counts for.
+//! The size is recorded when the save is requested, and the agent writes no more than that. A later change of the
+//! configuration therefore does not lower the amount that is charged to the quota.
 
 use crate::ClusterState;
 use crate::instance::{Config, Instance, Kind, Memory, Spec, VM_MEMORY};
@@ -11,15 +11,15 @@ use crate::level::LEVEL_10;
 use crate::limit;
 
 /// Room for the state of devices, which is saved with the memory.
-const DEVICES: u64 = 32 << 20;
+const DEVICE_STATE_SIZE: u64 = 32 << 20;
 
-/// Returns `size.state`, or else what the memory takes if it cannot be compressed.
+/// Returns `size.state`, or else the uncompressed size of the memory and the device state.
 fn declared(state: &ClusterState, instance: &Instance, spec: &Spec) -> u64 {
     let memory = match LIMITS_MEMORY.read(state.config_value(&instance.project, spec, LIMITS_MEMORY.name())) {
         Some(limit::Memory::Bytes(bytes)) => bytes,
         Some(limit::Memory::Percent(_)) | None => VM_MEMORY,
     };
-    size_state(state, instance, spec).unwrap_or(memory.saturating_add(DEVICES))
+    size_state(state, instance, spec).unwrap_or(memory.saturating_add(DEVICE_STATE_SIZE))
 }
 
 fn size_state(state: &ClusterState, instance: &Instance, spec: &Spec) -> Option<u64> {
@@ -35,7 +35,7 @@ fn has_quota(state: &ClusterState, instance: &Instance) -> bool {
 /// Records the size of the memory that is about to be saved, in the `config` of the instance or of its new snapshot.
 pub(crate) fn record_size(state: &ClusterState, instance: &Instance, config: &mut Config) {
     if has_quota(state, instance) {
-        // A repeated request does not lower the size of what is saved already, or is being saved.
+        // A repeated request must not lower the recorded size of memory that is already saved, or is being saved.
         let least = SIZE.of(config).unwrap_or(0);
         config.insert(SIZE.to_string(), declared(state, instance, &instance.spec).max(least).to_string());
     } else if state.feature_level >= LEVEL_10 {
@@ -43,7 +43,8 @@ pub(crate) fn record_size(state: &ClusterState, instance: &Instance, config: &mu
     }
 }
 
-/// Returns the configuration of an instance, if its size is missing for memory that a host has saved, or is obsolete.
+/// Returns the instance's configuration with the size of saved memory corrected, or `None` if it needs no change. The
+/// size is missing if the host saved the memory without a request, and obsolete if the memory is gone.
 pub(crate) fn with_size(state: &ClusterState, instance: &Instance) -> Option<Config> {
     let config = &instance.spec.config;
     let has_memory = instance.spec.saved_memory().is_some();
@@ -59,8 +60,8 @@ pub(crate) fn with_size(state: &ClusterState, instance: &Instance) -> Option<Con
     Some(config)
 }
 
-/// Returns the most bytes of memory that may be saved. `requested` is the spec of the instance or its new snapshot, unless the
-/// host saves it by itself.
+/// Returns the maximum number of bytes of memory that may be saved. `requested` is the spec of the instance or of its
+/// new snapshot; it is `None` if the host saves the memory without a request.
 pub fn save_limit(state: &ClusterState, instance: &Instance, requested: Option<&Spec>) -> Option<u64> {
     requested.and_then(|spec| SIZE.of(&spec.config)).or_else(|| size_state(state, instance, &instance.spec))
 }
@@ -77,7 +78,7 @@ pub(super) fn saved(state: &ClusterState, instance: &Instance) -> u64 {
     };
     let own = match instance.spec.saved_memory() {
         _ if instance.run.memory == Memory::Save => size(&instance.spec),
-        // What it shares with a snapshot counts once, so that a restore is never refused for it.
+        // Memory that is shared with a snapshot counts once, so that it never causes a restore to be refused.
         Some(name) => {
             let shared = snapshots().filter(|(other, _)| *other == name).map(|(_, size)| size).max();
             size(&instance.spec).saturating_sub(shared.unwrap_or(0))

@@ -30,7 +30,7 @@ pub fn process_limit(state: &ClusterState, container: &Instance) -> Option<u64> 
     }
 }
 
-/// Returns the value of a container that asks for more than it gets.
+/// Returns the configured limit of a container, if it exceeds the maximum.
 fn excess(state: &ClusterState, container: &Instance) -> Option<u64> {
     configured(state, container).filter(|own| Some(*own) != process_limit(state, container))
 }

@@ -14,12 +14,12 @@ pub(super) fn amount(instance: &Instance, resource: &Resource) -> u64 {
     }
 }
 
-/// Returns what an instance retains, if it is a virtual machine whose limits were lowered since `before`.
+/// Returns the resources that an instance retains, if it is a virtual machine whose limits were lowered since `before`.
 pub(crate) fn newly_retained(before: &ClusterState, state: &ClusterState, instance: &Instance) -> Option<Retained> {
     if instance.spec.kind != Kind::VirtualMachine {
         return None;
     }
-    // A failed request says nothing about the guest.
+    // After a failed request, the guest may still be running.
     let may_have_guest = |earlier: &&Instance| earlier.may_run() || earlier.phase() == Some(Phase::Failed);
     let earlier = before.instances.get(&instance.id).filter(may_have_guest)?;
     let is_lowered = |resource: &Resource| declared(state, instance, resource) < declared(before, earlier, resource);
@@ -38,7 +38,7 @@ fn declared(state: &ClusterState, instance: &Instance, resource: &Resource) -> u
     }
 }
 
-/// Forgets what a guest has retained, once its owner reports that it has stopped or was replaced.
+/// Clears the retained resources, once the owner reports that the guest has stopped or was restarted.
 pub(crate) fn release_retained(instance: &mut Instance) {
     let Some(retained) = instance.pending.retained else { return };
     let has_stopped = instance.phase() == Some(Phase::Stopped) && !instance.may_run();

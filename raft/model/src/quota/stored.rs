@@ -18,7 +18,8 @@ pub(super) fn standbys(state: &ClusterState, instance: &Instance) -> u64 {
     REPLICATION_TARGETS.read(state.config_value(&instance.project, &instance.spec, REPLICATION_TARGETS.name())) as u64
 }
 
-/// Returns the number of standby copies of each storage volume that has any: the most that one of its instances requests.
+/// Returns the number of standby copies of each storage volume that has any: the highest that one of its instances
+/// requests.
 pub(super) fn volume_standbys(state: &ClusterState, project: &ProjectName) -> BTreeMap<VolumeId, u64> {
     let mut all = BTreeMap::new();
     for instance in instances(state, project) {

@@ -1,7 +1,8 @@
 //! Keeps a tenant from escaping `limits.disk` through a `dir` pool.
 //!
-//! Such a pool does not limit the root disk of a container, and a filesystem volume only on members with project quotas, which
-//! the state does not record. At feature level 10, a limit for the pool opens it, and so does the lack of any other kind.
+//! A `dir` pool does not limit the root disk of a container. It limits a filesystem volume only on members whose file
+//! system has project quotas, which the state does not record. At feature level 10, such a pool is still allowed if the
+//! project has a limit for that pool, or if no other kind of pool is available.
 
 use std::collections::BTreeMap;
 
@@ -41,8 +42,8 @@ fn alternative<'a>(state: &'a ClusterState, project: &Project, pool: &Pool) -> O
     state.pools.values().find(enforces).map(|other| &other.name)
 }
 
-/// Refuses the disks that are new in such a pool since `before`. Those that are there keep working, and can change members.
-/// A new quota is refused if it would cover such a disk.
+/// Refuses disks that were added to such a pool since `before`. Existing disks keep working, and can move to other
+/// members. A new quota is refused if it would cover such a disk.
 pub(super) fn check(before: &ClusterState, state: &ClusterState, project: &Project) -> Outcome {
     if state.feature_level < LEVEL_11 {
         return check_at_level_10(before, state, project);
@@ -84,7 +85,9 @@ fn check_at_level_10(before: &ClusterState, state: &ClusterState, project: &Proj
     let former = file_systems(before, project);
     for (place, what) in file_systems(state, project) {
         let pool = &place.1;
-        if let Some(other) = closed.get(pool).filter(|_| !former.contains_key(&place)) {
+        if let Some(other) = closed.get(pool)
+            && !former.contains_key(&place)
+        {
             let key = Resource::DiskIn(pool.clone()).key();
             let why = format!(
                 "pool {pool} consists of plain directories, and may not enforce the size of {what}: use pool {other}, or \

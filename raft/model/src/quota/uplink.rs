@@ -8,8 +8,8 @@ use crate::keys::uplink::PARENT;
 use crate::network::Network;
 use crate::{ClusterState, NetworkKey, NetworkName, ProjectName};
 
-/// Counts the addresses of one family. Routers and interfaces count before they get theirs, so that the leader's choice
-/// is never refused.
+/// Counts the addresses of one family. Routers and interfaces count before their addresses are allocated, so that the
+/// leader's allocation is never refused.
 pub(super) fn addresses(state: &ClusterState, project: &ProjectName, name: &NetworkName, v4: bool) -> u64 {
     let id = NetworkKey::in_default(name.clone());
     let Some(uplink) = state.networks.get(&id) else { return 0 };
@@ -44,7 +44,8 @@ fn is_on(state: &ClusterState, project: &ProjectName, nic: &Nic, uplink: &Networ
     parent.is_some_and(|parent| parent == uplink.name.as_str() || uplink.text(PARENT.name()) == Some(parent))
 }
 
-/// IPv6 is assigned in prefixes, so such a route counts once.
+/// Returns the number of addresses that a route counts for. IPv6 is assigned in prefixes, so an IPv6 route counts as
+/// one.
 fn size(route: &IpNet) -> u64 {
     match route {
         IpNet::V4(route) => 1 << (32 - route.prefix_len()),

@@ -1,8 +1,8 @@
-//! What the packets of a restricted project's guests may reach. Members enforce it on bridges, and the leader on logical
-//! networks.
+//! Network confinement: the destinations that the guests of a restricted project may reach. Members enforce it on
+//! bridges, and the leader on logical networks.
 //!
-//! It begins at [`LEVEL_11`]: until then, `restricted.networks.reachable` cannot be set, and a leader of the earlier
-//! release would remove the rules of logical networks.
+//! Confinement begins at [`LEVEL_11`]. Before that, `restricted.networks.reachable` cannot be set, and a leader of the
+//! earlier release would remove the rules of logical networks.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
@@ -41,10 +41,10 @@ const NOT_PUBLIC: [&str; 13] = [
     "fc00::/6",
 ];
 
-/// What the guests of one restricted project may reach besides the internet, and which addresses they may use.
+/// The destinations that one restricted project's guests may reach besides the internet, and their address filtering.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Confinement {
-    /// The project itself, and those that were opened for it.
+    /// The project itself, and the projects in its `restricted.networks.reachable`.
     pub projects: BTreeSet<ProjectName>,
     pub subnets: Vec<IpNet>,
     /// False if an administrator has switched the address filters off.
@@ -88,8 +88,8 @@ pub fn is_assigned(state: &ClusterState, project: &ProjectName, bridge: &Network
     subnets.any(|(name, subnet)| name == bridge.name.as_str() && subnet.contains(&address))
 }
 
-/// Returns the subnets that no confined guest reaches, unless they are opened for it. Networks of other projects than the
-/// default one add nothing, or a tenant could take a part of the internet from all others.
+/// Returns the subnets that confined guests cannot reach, unless their project allows them. Only networks of the
+/// default project contribute, or a tenant could block a part of the internet for all others.
 pub fn protected_subnets(state: &ClusterState) -> Vec<IpNet> {
     let mut subnets: Vec<IpNet> = NOT_PUBLIC.iter().filter_map(|subnet| subnet.parse().ok()).collect();
     subnets.extend(host_addresses(state).into_iter().map(IpNet::from));

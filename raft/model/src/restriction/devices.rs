@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use super::{NETWORKS, PATHS, blocks, list, opens_network, word};
+use super::{NETWORKS, PATHS, blocks, effective_value, list, opens_network};
 use crate::device::{self, Device, Reference, Side};
 use crate::keys::project;
 use crate::project::Project;
@@ -13,24 +13,24 @@ pub(super) fn check(project: &Project, properties: &BTreeMap<String, String>) ->
     let key = format!("restricted.devices.{kind}");
     let parsed = device::parse(properties).ok();
     let references = match &parsed {
-        // The root disk is always allowed: every instance needs one. So is a TPM, which has nothing of the host.
+        // The root disk is always allowed: every instance needs one. So is a TPM, which gives no access to the host.
         Some(Device::Root(_) | Device::Tpm | Device::None) => return Ok(()),
         Some(device) => device.references(),
         None => Vec::new(),
     };
     let managed = parsed.is_some() && !references.iter().any(Reference::is_local);
-    match word(project, &key) {
+    match effective_value(project, &key) {
         "allow" => {}
         "managed" if managed => {}
         _ => return Err(key),
     }
-    // It leads to every server of the member, such as the socket of Basalt's own administrators.
+    // A proxy that connects on the host can reach any server there, including Basalt's administrative socket.
     let leads_out = matches!(&parsed, Some(Device::Proxy(proxy)) if proxy.bind == Side::Instance);
     if leads_out && blocks(project, &project::RESTRICTED_CONTAINERS_LOWLEVEL) {
         return Err(project::RESTRICTED_CONTAINERS_LOWLEVEL.name().into());
     }
     if matches!(&parsed, Some(Device::Mount(mount)) if mount.options.shift)
-        && let Some(key) = against_host_owners(project)
+        && let Some(key) = restriction_on_host_owners(project)
     {
         return Err(key.into());
     }
@@ -40,8 +40,8 @@ pub(super) fn check(project: &Project, properties: &BTreeMap<String, String>) ->
             Reference::Bridge(name) | Reference::Interface(name) if !opens_network(project, name) => {
                 return Err(NETWORKS.into());
             }
-            // The directories are for disks, and device files lie elsewhere.
-            Reference::Path(source) if kind == "disk" && !inside(project, source) => return Err(PATHS.into()),
+            // The allowed paths only apply to disks, not to device nodes.
+            Reference::Path(source) if kind == "disk" && !is_allowed_path(project, source) => return Err(PATHS.into()),
             Reference::Pool(_)
             | Reference::Volume(..)
             | Reference::Network(_)
@@ -56,15 +56,15 @@ pub(super) fn check(project: &Project, properties: &BTreeMap<String, String>) ->
     Ok(())
 }
 
-/// Returns the restriction that forbids directories in which a guest has the users of the host. Its root could leave programs there
-/// that run with the rights of the member's root.
-pub(super) fn against_host_owners(project: &Project) -> Option<&'static str> {
+/// Returns the restriction that forbids directories in which a guest acts with the user IDs of the host. The guest's
+/// root could leave setuid programs there that run as the host's root.
+pub(super) fn restriction_on_host_owners(project: &Project) -> Option<&'static str> {
     let lowlevel = &project::RESTRICTED_CONTAINERS_LOWLEVEL;
     list(project, PATHS).map(|_| PATHS).or(blocks(project, lowlevel).then_some(lowlevel.name()))
 }
 
 /// Whether a host path is in a directory that the project's disks may use. Compares only the text of the paths.
-fn inside(project: &Project, source: &str) -> bool {
+fn is_allowed_path(project: &Project, source: &str) -> bool {
     let Some(mut directories) = list(project, PATHS) else { return true };
     directories.any(|directory| std::path::Path::new(source).starts_with(directory))
 }

@@ -1,7 +1,8 @@
 //! Values of ordinary keys with which the container of a tenant would reach beyond its project or its limits.
 //!
-//! Unlike the other restrictions, apply does not check these: an upgraded project may have them, and could then change
-//! nothing else. The API refuses them as new values, and members refuse to start such a container.
+//! Unlike the other restrictions, apply does not check these: an upgraded project may already have such values, and
+//! would then be unable to change anything. The API refuses them as new values, and members refuse to start such a
+//! container.
 
 use super::{blocks, remedy};
 use crate::instance::Config;

@@ -1,4 +1,4 @@
-//! The shared networks that a restricted project gets if nobody names any.
+//! The shared networks that a restricted project may use if its configuration lists none.
 //!
 //! They are written into `restricted.networks.access`, so a later change of the default profile neither opens a network
 //! to tenants nor closes one that they use.
@@ -13,11 +13,12 @@ use crate::{ClusterState, NetworkKey, NetworkName, ProfileName, ProjectName, dev
 
 /// The network that `basalt init` creates.
 const DEFAULT_NETWORK: &str = "basaltbr0";
-/// An empty list would be an unset key.
+/// Placeholder for an empty list, because an empty value would mean that the key is unset.
 const NO_NETWORK: &str = "none";
 
-/// Sets `restricted.networks.access` of a project that could otherwise use every network of the default project: to the
-/// default network, and to those that the project already uses. Returns whether it did.
+/// Sets `restricted.networks.access` on a project that could otherwise use every network of the default project. The
+/// list consists of the default network and the networks that the project already uses. Returns whether the key was
+/// set.
 pub fn give_networks(state: &ClusterState, project: &mut Project) -> bool {
     let shares_networks = !own::has(&project.name, &project.config);
     let is_listed = project.config.get(NETWORKS).is_some_and(|list| !list.is_empty());

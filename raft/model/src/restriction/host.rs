@@ -1,6 +1,6 @@
 //! Settings with which an instance of an unrestricted project reaches its host.
 
-use super::{devices, lowlevel, restricted};
+use super::{devices, is_lowlevel_key, restricted};
 use crate::instance::{Config, Devices, Spec};
 use crate::keys::{instance, project};
 use crate::network::NetworkKind;
@@ -11,14 +11,16 @@ use crate::{ClusterState, ProjectName, device};
 const HARMLESS: [&str; 2] = [instance::BOOT_HOST_SHUTDOWN_ACTION.name(), instance::BOOT_HOST_SHUTDOWN_TIMEOUT.name()];
 
 impl ClusterState {
-    /// Names the first key or device that gives access to the host. In a restricted project there is none: what it has
-    /// was allowed by an administrator.
+    /// Names the first key or device that gives access to the host. Returns `None` for a restricted project, because an
+    /// administrator has allowed all of its settings.
     pub fn host_access(&self, project: &ProjectName, config: &Config, devices: &Devices) -> Option<String> {
         let project = self.projects.get(project).filter(|project| !restricted(project))?;
         if instance::SECURITY_PRIVILEGED.of(config) {
             return Some(instance::SECURITY_PRIVILEGED.name().to_owned());
         }
-        if let Some(key) = config.keys().find(|key| lowlevel(self, config, key) && !HARMLESS.contains(&key.as_str())) {
+        if let Some(key) =
+            config.keys().find(|key| is_lowlevel_key(self, config, key) && !HARMLESS.contains(&key.as_str()))
+        {
             return Some(key.clone());
         }
         let strictest = Config::from([(project::RESTRICTED.name().to_owned(), true.to_string())]);

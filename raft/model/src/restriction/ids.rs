@@ -1,4 +1,4 @@
-//! Users and groups of the host that containers of a restricted project may have as their own.
+//! The host user and group IDs that containers of a restricted project may map with `raw.idmap`.
 
 use std::ops::RangeInclusive;
 
@@ -8,15 +8,15 @@ use crate::keys::{instance, project};
 use crate::project::Project;
 use crate::rejected::{Rejected, invalid};
 
-/// Whether the project allows `raw.idmap` in `config` although it blocks low-level keys: it lists IDs for that.
-///
-/// # Errors
-/// Names the list that is missing an ID, and the owner of the configuration.
+/// Whether `raw.idmap` in `config` is exempt from the ban on low-level keys, because the project lists allowed IDs.
+/// Refuses a mapping with IDs that are not listed.
 pub(super) fn allowed(project: &Project, owner: &str, config: &Config) -> Result<bool, Rejected> {
     let users = project::RESTRICTED_IDMAP_UID.of(&project.config);
     let groups = project::RESTRICTED_IDMAP_GID.of(&project.config);
-    let has_list = users.is_some() || groups.is_some();
-    let Some(wanted) = instance::RAW_IDMAP.of(config).filter(|_| has_list) else { return Ok(false) };
+    if users.is_none() && groups.is_none() {
+        return Ok(false);
+    }
+    let Some(wanted) = instance::RAW_IDMAP.of(config) else { return Ok(false) };
     for ids in wanted {
         let (key, open, what) = match ids.kind {
             IdKind::User => (project::RESTRICTED_IDMAP_UID, &users, "users"),

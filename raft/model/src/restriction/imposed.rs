@@ -1,7 +1,7 @@
 //! Rate limits and address filters that a restricted or throttled project imposes on the devices of its instances.
 //!
-//! They are added when devices are expanded, so every engine and network enforces them like a device's own keys, and
-//! nothing that a tenant can edit holds them.
+//! The limits and filters are added when devices are expanded. So every engine and network enforces them like a
+//! device's own keys, and they are not stored anywhere that a tenant can edit.
 
 use super::restricted;
 use crate::device::{self, Parent};
@@ -120,8 +120,10 @@ fn lacks_address(state: &ClusterState, project: &Project, nic: &device::Nic) -> 
 }
 
 fn limit_disk(_: &ClusterState, project: &Project, properties: &mut Config) {
-    let ceiling = RESTRICTED_DEVICES_DISK_LIMIT.text(&project.config);
-    let Some(ceiling) = ceiling.filter(|_| disk::TYPE.of(properties).is_some()) else { return };
+    let Some(ceiling) = RESTRICTED_DEVICES_DISK_LIMIT.text(&project.config) else { return };
+    if disk::TYPE.of(properties).is_none() {
+        return;
+    }
     let keys = [disk::LIMITS_MAX.name(), disk::LIMITS_READ.name(), disk::LIMITS_WRITE.name()];
     cap(properties, keys, ceiling, |own| match (parse_disk_rate(own), parse_disk_rate(ceiling)) {
         (Ok(DiskRate::Bytes(own)), Ok(DiskRate::Bytes(most)))
@@ -132,8 +134,9 @@ fn limit_disk(_: &ClusterState, project: &Project, properties: &mut Config) {
 }
 
 fn limit_nic(_: &ClusterState, project: &Project, properties: &mut Config) {
-    let ceiling = RESTRICTED_DEVICES_NIC_LIMIT.text(&project.config);
-    if let Some(ceiling) = ceiling.filter(|_| nic::TYPE.of(properties).is_some()) {
+    if let Some(ceiling) = RESTRICTED_DEVICES_NIC_LIMIT.text(&project.config)
+        && nic::TYPE.of(properties).is_some()
+    {
         cap_nic(properties, ceiling);
     }
 }
@@ -148,9 +151,10 @@ fn cap_nic(properties: &mut Config, ceiling: &str) {
     );
 }
 
-/// Sets each limit that is in effect to the ceiling, unless it is within it. The key for `both` directions overrides the
-/// other two.
-fn cap(properties: &mut Config, [both, first, second]: [&str; 3], ceiling: &str, is_within: impl Fn(&str) -> bool) {
+/// Lowers each limit in effect to the ceiling, unless it is already within it. `keys` are the key for both directions,
+/// which overrides the others, and the keys for each direction.
+fn cap(properties: &mut Config, keys: [&str; 3], ceiling: &str, is_within: impl Fn(&str) -> bool) {
+    let [both, first, second] = keys;
     let has_both = properties.get(both).is_some_and(|value| !value.is_empty());
     let keys = if has_both { vec![both] } else { vec![first, second] };
     for key in keys {
@@ -160,7 +164,7 @@ fn cap(properties: &mut Config, [both, first, second]: [&str; 3], ceiling: &str,
     }
 }
 
-/// Whether an interface is on a bridge that assigns its addresses, so that filtering them takes nothing from it.
+/// Whether an interface is on a bridge that assigns its addresses, so that IP filtering blocks no legitimate traffic.
 fn has_known_addresses(state: &ClusterState, project: &Project, properties: &Config) -> bool {
     let Ok(device) = device::parse(properties) else { return false };
     let untagged = device.nic().filter(|nic| nic.vlans.tagged.is_empty());
@@ -171,7 +175,7 @@ fn filter_nic(state: &ClusterState, project: &Project, properties: &mut Config) 
     let filtering = filtering(state, project);
     let network = nic::NETWORK.of(properties).and_then(|name| state.network_of(&project.name, &name));
     let is_required = filtering == "required";
-    // Projects get `mac` without asking for it, so it refuses no interface.
+    // `mac` is the default, so it skips interfaces that cannot be filtered instead of refusing them.
     let can_filter = network.is_some() || nic::NICTYPE.of(properties) == Some("bridged");
     let applies = is_required || (filtering == "mac" && can_filter);
     if !applies || nic::TYPE.of(properties).is_none() {

@@ -1,4 +1,4 @@
-//! What the networks of a restricted project may use: subnets of their uplinks, and network zones.
+//! The uplink subnets and network zones that the networks of a restricted project may use.
 
 use ipnet::IpNet;
 
@@ -35,7 +35,7 @@ pub(super) fn check(state: &ClusterState, project: &Project) -> Outcome {
         let is_open = |uplink: &str| open.iter().any(|(name, all)| *name == uplink && all.contains(subnet));
         network.uplink().is_some_and(|uplink| !is_open(uplink.name.as_str()))
     };
-    match networks().flat_map(outside).chain(routed(state, project)).find(beyond) {
+    match networks().flat_map(uplink_addresses).chain(routed(state, project)).find(beyond) {
         Some((network, subnet)) => {
             refuse(SUBNETS, format!("network {:?} to use {subnet} of its uplink", network.name.as_str()))
         }
@@ -76,7 +76,7 @@ fn opens_zone(project: &Project, zone: &ZoneName) -> bool {
 
 /// Returns the addresses by which a network is known on its uplink, besides that of its router: those on which it
 /// listens, and its subnets without NAT.
-fn outside(network: &Network) -> impl Iterator<Item = (&Network, IpNet)> {
+fn uplink_addresses(network: &Network) -> impl Iterator<Item = (&Network, IpNet)> {
     let untranslated = network.subnets().filter(move |subnet| !network.nat(subnet.addr().is_ipv4()));
     network.listening().map(IpNet::from).chain(untranslated).map(move |subnet| (network, subnet))
 }

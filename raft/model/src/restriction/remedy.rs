@@ -22,6 +22,6 @@ pub fn remedy(key: &str) -> String {
 /// Returns the [`remedy`] for a refusal of apply, if its field is a restriction.
 pub fn remedy_for_field(field: &str) -> Option<String> {
     let is_restriction = field.split_once('.').is_some_and(|(head, _)| head == project::RESTRICTED.name());
-    // Apply only checks the value of that key: it forbids no request.
+    // For that key, apply only validates the value, so a refusal is not a restriction that could be lifted.
     (is_restriction && field != project::RESTRICTED_NETWORKS_REACHABLE.name()).then(|| remedy(field))
 }

@@ -1,7 +1,7 @@
 //! Storage volumes that move along with an instance to another member.
 //!
-//! They are chosen when its move begins, keep their ids, and get their new owner and the epoch of the move with its commit.
-//! Until then they stay as they are, except for what the guest writes.
+//! The volumes are chosen when the instance's move begins. They keep their ids, and get their new owner and epoch when
+//! the move is committed. Until then, only the guest may change them.
 
 use super::{Content, CustomVolume};
 use crate::device::VolumeDisk;
@@ -13,7 +13,7 @@ impl ClusterState {
     /// those that are attached now and stay attached.
     pub fn volumes_to_move(&self, instance: &Instance, project: &ProjectName, spec: &Spec) -> Vec<&CustomVolume> {
         let Some((owner, _)) = instance.placement.owner() else { return Vec::new() };
-        // Most clusters have none, and the scheduler asks for every instance.
+        // Most clusters have no custom volumes, and the scheduler calls this for every instance.
         if self.volumes.is_empty() {
             return Vec::new();
         }
@@ -24,13 +24,13 @@ impl ClusterState {
         let mut kept = volumes(project, spec);
         let had = volumes(&instance.project, &instance.spec);
         kept.retain(|volume| had.iter().any(|held| held.id == volume.id));
-        // Several devices may show parts of one volume.
+        // Several devices may refer to one volume.
         kept.sort_by_key(|volume| volume.id);
         kept.dedup_by_key(|volume| volume.id);
         kept
     }
 
-    /// Says why an instance cannot take these volumes to the member `to`, or to any if that is `None`.
+    /// Returns why an instance cannot take these volumes to the member `to`, or to any member if that is `None`.
     pub fn cannot_move(&self, instance: &Instance, volumes: &[&CustomVolume], to: Option<NodeId>) -> Option<String> {
         volumes.iter().find_map(|volume| {
             let name = &volume.name;
@@ -44,9 +44,12 @@ impl ClusterState {
         })
     }
 
-    /// Says that a member cannot take a volume because of its name.
+    /// Returns a refusal if the member already has another volume of the same name.
     pub fn name_conflict(&self, node: NodeId, volume: &CustomVolume) -> Option<String> {
-        let member = &self.members.get(&node).filter(|_| self.has_namesake(node, volume))?.name;
+        let member = &self.members.get(&node)?.name;
+        if !self.has_namesake(node, volume) {
+            return None;
+        }
         Some(format!("{member} has another storage volume {} in pool {}: rename one of them", volume.name, volume.pool))
     }
 
@@ -54,7 +57,7 @@ impl ClusterState {
     pub fn has_namesake(&self, node: NodeId, volume: &CustomVolume) -> bool {
         let CustomVolume { pool, project, name, .. } = volume;
         let there = self.volume_names.get(&(pool.clone(), project.clone(), name.clone(), node)).copied();
-        let arriving = self.arriving(node, (pool, project, name)).map(|other| other.id);
+        let arriving = self.arriving(node, pool, project, name).map(|other| other.id);
         there.into_iter().chain(arriving).any(|id| id != volume.id)
     }
 
@@ -79,18 +82,26 @@ impl ClusterState {
 
     /// Like [`ClusterState::volume_on`], but also finds a volume in transit to the member.
     pub fn volume_for(&self, node: NodeId, project: &ProjectName, disk: &VolumeDisk) -> Option<&CustomVolume> {
-        let arriving = || self.arriving(node, (&disk.pool, &self.volume_project(project), &disk.volume));
+        let arriving = || self.arriving(node, &disk.pool, &self.volume_project(project), &disk.volume);
         self.volume_on(node, project, disk).or_else(arriving)
     }
 
-    /// Says why nobody but a guest may change a volume now.
-    pub fn volume_fixed(&self, volume: &CustomVolume) -> Option<&'static str> {
+    /// Returns why only a guest may change the volume now: it is busy, or is moving with its instance.
+    pub fn volume_change_blocker(&self, volume: &CustomVolume) -> Option<&'static str> {
         self.volume_busy(volume).or_else(|| self.moving_with(volume.id).map(|_| "is being moved with its instance"))
     }
 
-    /// Says why a running virtual machine cannot keep its memory in a move that gives it this project and spec.
-    pub fn volume_that_stops(&self, instance: &Instance, project: &ProjectName, spec: &Spec) -> Option<String> {
-        let (owner, _) = instance.placement.owner().filter(|_| instance.spec.kind == Kind::VirtualMachine)?;
+    /// Returns why its volumes prevent the live migration of a VM, in a move that gives it this project and spec.
+    pub fn volume_live_migration_blocker(
+        &self,
+        instance: &Instance,
+        project: &ProjectName,
+        spec: &Spec,
+    ) -> Option<String> {
+        if instance.spec.kind != Kind::VirtualMachine {
+            return None;
+        }
+        let (owner, _) = instance.placement.owner()?;
         let carried = self.volumes_to_move(instance, project, spec);
         let planned = self.volume_disks(project, spec);
         self.volume_disks(&instance.project, &instance.spec).iter().find_map(|device| {
@@ -104,7 +115,7 @@ impl ClusterState {
         })
     }
 
-    /// Returns the highest epoch that a volume has had, or that a move was to give it.
+    /// Returns the highest epoch that a volume has had, or that was reserved for a move.
     pub(crate) fn latest_epoch_of(&self, volume: &CustomVolume) -> Epoch {
         self.volume_moves.get(&volume.id).map_or(volume.epoch, |(_, epoch)| volume.epoch.max(*epoch))
     }
@@ -113,9 +124,15 @@ impl ClusterState {
         self.moving_with(id).is_some_and(|mover| mover.placement.moving_to(node).is_some())
     }
 
-    fn arriving(&self, node: NodeId, named: (&PoolName, &ProjectName, &VolumeName)) -> Option<&CustomVolume> {
+    fn arriving(
+        &self,
+        node: NodeId,
+        pool: &PoolName,
+        project: &ProjectName,
+        name: &VolumeName,
+    ) -> Option<&CustomVolume> {
         let arriving = self.volume_moves.keys().filter(|id| self.is_arriving(node, **id));
         let mut volumes = arriving.filter_map(|id| self.volumes.get(id));
-        volumes.find(|volume| (&volume.pool, &volume.project, &volume.name) == named)
+        volumes.find(|volume| volume.pool == *pool && volume.project == *project && volume.name == *name)
     }
 }

@@ -1,5 +1,5 @@
-//! Storage volumes that users create: file systems, disks and ISO images, which any number of instances can have as
-//! devices, and which stay when those are deleted.
+//! Custom storage volumes: file systems, disks and ISO images that users create. Any number of instances can attach a
+//! volume, and it outlives them.
 //!
 //! ```text
 //!  user Create -> Pending -owner-> Ready --user Delete--> Deleting -owner--> gone
@@ -20,7 +20,7 @@ use crate::keys::volume;
 use crate::level::LEVEL_9;
 use crate::{Epoch, Generation, NodeId, PoolName, ProjectName, Timestamp, VolumeId, VolumeName};
 
-/// Size of a disk whose user does not say any, in bytes.
+/// Default size of a disk, in bytes.
 pub const DISK_SIZE: u64 = 10 << 30;
 
 /// Collection below `/1.0` that has all volumes.
@@ -103,9 +103,9 @@ pub enum Origin {
     Copy(Box<CopyOf>),
     /// Another program or server sends the content, once: if it is lost on the way, the volume has failed.
     External,
-    /// Its owner found it complete while it was unknown to the cluster.
+    /// Its owner found the complete volume on disk, unknown to the cluster.
     Recovered,
-    /// Level 9: its owner was lost while it had an instance with this disk, and another member has since taken over.
+    /// Level 9: a disk that its owner has kept after another member took over the instance in a failover.
     Abandoned,
 }
 
@@ -123,7 +123,7 @@ impl Origin {
     }
 }
 
-/// Returns the size in bytes of a volume with this configuration. As with stock servers, 0 is none.
+/// Returns the size in bytes of a volume with this configuration. As with LXD and Incus, a size of 0 counts as unset.
 pub(crate) fn size(content: Content, config: &Config) -> Option<u64> {
     let default = match content {
         Content::Files | Content::Iso => None,

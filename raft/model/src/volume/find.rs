@@ -1,5 +1,5 @@
-//! Storage volumes by name, and who uses them. A project has its own volumes, or uses those of the default project; the
-//! names in devices of its instances resolve there, and then on the member of each instance.
+//! Lookup of storage volumes and their users. A project has its own volumes, or uses those of the default project. A
+//! volume name in a device resolves in that project, and then on the member of the instance.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -23,7 +23,7 @@ fn has_volume(devices: &Devices, volume: &CustomVolume) -> bool {
     devices.values().any(|properties| is_volume(properties, &volume.pool, &volume.name))
 }
 
-/// Whether the instance is on the member of the volume, or may get there.
+/// Whether the instance is on the member of the volume, is moving there, or can be placed there.
 fn reaches(instance: &Instance, volume: &CustomVolume) -> bool {
     matches!(instance.placement, Placement::Unplaced { .. }) || instance.placement.concerns(volume.owner)
 }
@@ -49,7 +49,7 @@ impl ClusterState {
         self.volume_names.range(key(0)..=key(u64::MAX)).filter_map(|(_, id)| self.volumes.get(id))
     }
 
-    /// Returns the volume that a device means if its instance, of this project, is on `node`.
+    /// Returns the volume that a disk device refers to, for an instance of this project on `node`.
     pub fn volume_on(&self, node: NodeId, project: &ProjectName, disk: &VolumeDisk) -> Option<&CustomVolume> {
         let key = (disk.pool.clone(), self.volume_project(project), disk.volume.clone(), node);
         self.volumes.get(self.volume_names.get(&key)?)
@@ -73,7 +73,7 @@ impl ClusterState {
         let is_deleted = self.tombstones.contains_key(&instance)
             || self.leftovers.contains_key(&instance)
             || self.volume_tombstones.contains_key(&id);
-        // A standby copy is like the volume of its instance, whichever member has kept it.
+        // A standby copy may be removed if its original may, whichever member made the copy.
         let original = |node: &NodeId| self.may_remove(id.original(*node), Epoch::default());
         is_deleted && !self.lost_volumes.contains_key(&id) || id.is_standby() && self.members.keys().any(original)
     }
@@ -84,8 +84,8 @@ impl ClusterState {
         devices.filter_map(|(name, device)| Some((name, device.volume()?.clone()))).collect()
     }
 
-    /// Says why no guest may use a volume now: its content is about to be replaced, or to move away. The agent waits
-    /// with a start until then.
+    /// Returns why no guest may use a volume now: its content is about to be replaced, or to move away. The agent
+    /// delays the start of a guest until that is over.
     pub fn volume_busy(&self, volume: &CustomVolume) -> Option<&'static str> {
         let moves = || self.copies_of(volume.id).any(|(_, copy)| copy.moves).then_some("is being moved");
         volume.job.work.as_ref().map(Work::verb).or_else(moves)
@@ -101,7 +101,7 @@ impl ClusterState {
     pub fn instances_with<'a>(&'a self, volume: &'a CustomVolume) -> impl Iterator<Item = &'a Instance> {
         let with = self.profiles.values().filter(|profile| has_volume(&profile.devices, volume));
         let named: BTreeSet<&ProfileName> = with.map(|profile| &profile.name).collect();
-        // Few instances have volumes: only theirs are worth expanding.
+        // Few instances have volumes, so expand devices only if a profile with the volume is in use.
         self.instances.values().filter(move |i| {
             let through_profile = || {
                 i.spec.profiles.iter().any(|profile| named.contains(profile))
@@ -119,8 +119,8 @@ impl ClusterState {
         with.filter(move |profile| self.volume_project(&profile.project) == volume.project)
     }
 
-    /// Returns the URLs of objects that use a storage volume: instances and profiles. An instance that has it through a
-    /// profile counts only if that profile means another volume by the name.
+    /// Returns the URLs of the instances and profiles that use a storage volume. An instance that has the device
+    /// through a profile is listed only if the name resolves to another volume in the profile's project.
     pub fn volume_users(&self, id: VolumeId) -> Vec<String> {
         let Some(volume) = self.volumes.get(&id).filter(|volume| volume.stage != Stage::Deleting) else {
             return Vec::new();

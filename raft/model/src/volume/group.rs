@@ -18,12 +18,12 @@ pub struct InstanceGroup<'a> {
 }
 
 impl<'a> InstanceGroup<'a> {
-    /// Returns an instance without its volumes.
+    /// Returns a group that consists of one instance, without its volumes.
     pub fn alone(instance: &'a Instance) -> Self {
         InstanceGroup { instances: vec![instance], volumes: Vec::new() }
     }
 
-    /// Returns the instance that stands for the group in work that is done once for all.
+    /// Returns the instance that represents the group in work that is done once for the whole group.
     pub fn first(&self) -> &'a Instance {
         self.instances[0]
     }
@@ -39,8 +39,8 @@ impl<'a> InstanceGroup<'a> {
         self.instances.len() > 1
     }
 
-    /// Whether copies of its volumes fit together only if they are from one moment. ISO images never change.
-    pub fn needs_one_moment(&self) -> bool {
+    /// Whether the copies of the group's volumes must be taken at the same point in time. ISO images never change.
+    pub fn needs_atomic_copy(&self) -> bool {
         self.volumes.iter().any(|volume| volume.content != Content::Iso)
     }
 }
@@ -72,7 +72,7 @@ impl ClusterState {
             if volumes.insert(volume.id, volume).is_some() {
                 continue;
             }
-            // One that is not placed yet has no data, and follows the volume.
+            // An instance that is not placed yet has no data, and will be placed where the volume is.
             let is_there = |user: &&Instance| user.placement.owner().is_some_and(|(node, _)| node == volume.owner);
             for user in self.instances_with(volume).filter(is_there) {
                 if !instances.contains_key(&user.id) && included(user) {
@@ -84,7 +84,7 @@ impl ClusterState {
         InstanceGroup { instances: instances.into_values().collect(), volumes: volumes.into_values().collect() }
     }
 
-    /// Returns all that the move of an instance commits together, that instance included.
+    /// Returns the instances and volumes that the move of an instance commits together, including that instance.
     pub fn moving_group<'a>(&'a self, instance: &'a Instance) -> InstanceGroup<'a> {
         let others = instance.pending.moves_with.iter().filter_map(|id| self.instances.get(id));
         let mut instances: Vec<&Instance> = others.chain([instance]).collect();

@@ -25,7 +25,7 @@ pub enum Work {
 }
 
 impl Work {
-    /// Says what happens to the volume.
+    /// Describes the work for use in a refusal, such as `is being restored`.
     pub(crate) fn verb(&self) -> &'static str {
         match self {
             Work::Restore(_) => "is being restored",
@@ -40,7 +40,7 @@ pub struct CopyOf {
     pub source: VolumeId,
     /// Snapshot to copy; `None` copies the source as it is when the copy is made.
     pub point: Option<SnapshotId>,
-    /// Snapshots to copy along, oldest first: the id in the source, and the id in the copy.
+    /// Snapshots to include, oldest first: the id in the source, and the id in the copy.
     pub snapshots: Vec<(SnapshotId, SnapshotId)>,
     /// Whether the copy takes the place of its source, which is deleted then.
     pub moves: bool,
@@ -109,14 +109,15 @@ impl<'a> Volume<'a> {
         }
     }
 
-    /// Says why the job with this number has failed. The reason is kept at least until the next job begins.
+    /// Returns why the job with this number has failed. The reason is kept at least until the next job begins.
     pub fn job_failure(self, number: u64) -> Option<&'a str> {
         match self.record {
             Record::Root(Instance { pending, .. }) if pending.restore.is_some_and(|last| last.request == number) => {
                 pending.restore_failed.as_deref()
             }
             Record::Root(instance) => instance.pending.refresh_failed.as_deref(),
-            Record::Custom(volume) => volume.job.failed.as_deref().filter(|_| volume.job.number == number),
+            Record::Custom(volume) if volume.job.number == number => volume.job.failed.as_deref(),
+            Record::Custom(_) => None,
         }
     }
 }

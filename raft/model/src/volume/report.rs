@@ -1,14 +1,14 @@
-//! What the owner of a storage volume reports to the cluster.
+//! Reports from the owner of a storage volume to the cluster.
 
 use serde::{Deserialize, Serialize};
 
 use crate::SnapshotId;
 
-/// What the owner of a volume has done. Only its agent reports this, except that a request waiting for the volume
-/// abandons it with [`Report::Failed`].
+/// A result that the owner of a volume reports. The only exception is [`Report::Failed`], with which an API request
+/// that waits for the volume also abandons it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Report {
-    /// The volume is there, with the snapshots that came along.
+    /// The volume was created, with the snapshots that arrived with it.
     Ready,
     /// The volume could not be made.
     Failed { reason: String },

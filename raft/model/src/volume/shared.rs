@@ -1,24 +1,24 @@
-//! Volumes in shared pools. Their owner is only a holder: a change of it raises the epoch, and copies nothing.
+//! Volumes in shared pools. Their owner is called the holder. A change of holder raises the epoch, and copies no data.
 //!
-//! Every member can reach the data, so finding a volume gives no right to it. The driver asks for the [`Custody`] before it
-//! claims or destroys one.
+//! Every member can reach the data, so finding a volume gives no right to it. The driver asks for the [`Custody`]
+//! before it claims or destroys a volume.
 
 use super::{Content, CustomVolume, InstanceGroup, Record, Stage, Volume};
 use crate::instance::{Instance, LiveStage, Move};
 use crate::{ClusterState, Epoch, InstanceId, NodeId, PoolName, VolumeId};
 
-/// What a member may do with the data that a shared pool has of a volume.
+/// The access that a member has to a volume's data in a shared pool.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Custody {
-    /// Claim it under this epoch, and use it.
+    /// Claim the volume under this epoch, and use it.
     Hold(Epoch),
-    /// Open it beside its holder, for a live migration to this epoch.
+    /// Open the volume while its holder still has it, for a live migration to this epoch.
     Join(Epoch),
-    /// Destroy what there is up to this epoch: the volume is being created, or has left the pool.
+    /// Destroy any data up to this epoch: the volume is being created, or has left the pool.
     Discard(Epoch),
-    /// Destroy it: its user is deleting it.
+    /// Destroy the volume: the user is deleting it.
     Delete,
-    /// Only release it.
+    /// Only release the volume.
     None,
 }
 
@@ -46,13 +46,14 @@ impl ClusterState {
         self.is_shared_volume(instance.id) && self.group_of(instance).ids().all(|id| self.is_shared_volume(id))
     }
 
-    /// Whether a group has both shared and local volumes. After a failover, these would not be from one moment.
+    /// Whether a group has both shared and local volumes. After a failover, they would be from different points in
+    /// time.
     pub(crate) fn is_mixed(&self, group: &InstanceGroup<'_>) -> bool {
         let shared = group.ids().filter(|id| self.is_shared_volume(*id)).count();
         shared > 0 && shared < group.ids().count()
     }
 
-    /// Returns an instance that keeps a shared volume on its holder.
+    /// Returns an instance on the holder that uses a shared volume, and so prevents a change of holder.
     pub fn user_on_holder<'a>(&'a self, volume: &'a CustomVolume) -> Option<&'a Instance> {
         self.instances_with(volume).find(|user| user.placement.concerns(volume.owner))
     }

@@ -24,7 +24,7 @@ pub(crate) fn any_command(state: &ClusterState, [kind, a, b, c, d, e]: Op, now: 
             Command::Member(MemberCommand::SetHealth { id: node(b), health })
         }
         kind if kind % KINDS == 11 => {
-            let made = state.instances.values().filter(|i| i.made()).nth(usize::from(a % 2));
+            let made = state.instances.values().filter(|i| i.has_root_volume()).nth(usize::from(a % 2));
             let owner = made.and_then(|i| i.placement.owner()).map(|(owner, _)| owner);
             let others = state.members.keys().copied().filter(|member| Some(*member) != owner);
             let nodes: BTreeSet<NodeId> = others.skip(usize::from(b % 2)).take(usize::from(c % 3)).collect();

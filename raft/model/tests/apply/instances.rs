@@ -64,7 +64,7 @@ pub(crate) fn instance_command(state: &ClusterState, kind: u8, fields: [u8; 5], 
 
 /// Mostly of an instance that has a root: others have no snapshots.
 pub(crate) fn snapshot_command(state: &ClusterState, kind: u8, [a, b, c, d, e]: [u8; 5], at: Timestamp) -> Command {
-    let made = state.instances.values().filter(|i| i.made() && a % 10 != 0).nth(usize::from(a % 2));
+    let made = state.instances.values().filter(|i| i.has_root_volume() && a % 10 != 0).nth(usize::from(a % 2));
     let instance = made.map_or(instance_id(state, a), |i| i.id);
     let held = state.instances.get(&instance);
     let present = held.and_then(|i| i.placement.owner()).map_or(Epoch(0), |(_, epoch)| epoch);
@@ -95,7 +95,7 @@ pub(crate) fn snapshot_command(state: &ClusterState, kind: u8, [a, b, c, d, e]: 
 /// Moves of instances that are made, by the book three times of four.
 pub(crate) fn move_command(state: &ClusterState, kind: u8, [a, b, c, d, e]: [u8; 5], at: Timestamp) -> InstanceCommand {
     let on_its_way = state.instances.values().find(|i| i.placement.moving().is_some());
-    let made = state.instances.values().filter(|i| i.made()).nth(usize::from(a % 2));
+    let made = state.instances.values().filter(|i| i.has_root_volume()).nth(usize::from(a % 2));
     let chosen = if kind == 57 { made } else { on_its_way.or(made) };
     let id = chosen.map_or(instance_id(state, a), |i| i.id);
     let target_epoch = chosen.and_then(|i| i.placement.moving()).map_or(Epoch(u64::from(d % 4)), |m| m.target_epoch);
@@ -163,7 +163,7 @@ fn abort_rebuild(state: &ClusterState, id: InstanceId, [c, e]: [u8; 2], at: Time
 /// A root made again: of an image, of nothing, or of another instance with its snapshots.
 pub(crate) fn rebuild(state: &ClusterState, id: InstanceId, [b, c, d, e]: [u8; 4], at: Timestamp) -> InstanceCommand {
     let mut wanted = state.instances.get(&id).filter(|_| e % 4 != 0).map_or(spec(c, d), |i| i.spec.clone());
-    let source = state.instances.values().filter(|i| i.made()).nth(usize::from(d / 4 % 3));
+    let source = state.instances.values().filter(|i| i.has_root_volume()).nth(usize::from(d / 4 % 3));
     wanted.origin = match source.filter(|_| b % 16 == 1) {
         Some(source) => {
             let fresh = |n: usize| SnapshotId(Uuid::from_u128((u128::from(at.0) << 8) + 0x80 + n as u128));
@@ -182,7 +182,7 @@ pub(crate) fn refreshing(state: &ClusterState, op: Op, now: u64) -> Command {
     let [_, _, _, c, d, _] = op;
     match command(state, op, now) {
         Command::Instance(InstanceCommand::Rebuild { id, at, expect, .. }) => {
-            let source = state.instances.values().find(|i| i.made() && i.id != id).map_or(id, |i| i.id);
+            let source = state.instances.values().find(|i| i.has_root_volume() && i.id != id).map_or(id, |i| i.id);
             let fresh = |n: usize| SnapshotId(Uuid::from_u128((u128::from(at.0) << 8) + 0x80 + n as u128));
             let ready = state.snapshots_of(source).filter(|s| s.is_ready() && c % 4 != 0).enumerate();
             let snapshots = ready.map(|(n, s)| (s.id, fresh(n))).collect();

@@ -198,7 +198,7 @@ pub(crate) fn instance(state: &ClusterState, [a, b, c, d, e]: [u8; 5]) -> Instan
 /// A copy of an instance that is made, if there is one, with its snapshots.
 pub(crate) fn copy(state: &ClusterState, fields: [u8; 5]) -> Instance {
     let mut copy = instance(state, fields);
-    let made = state.instances.values().filter(|i| i.made()).nth(usize::from(fields[1] / 2 % 3));
+    let made = state.instances.values().filter(|i| i.has_root_volume()).nth(usize::from(fields[1] / 2 % 3));
     let Some(source) = made else { return copy };
     let ready = state.snapshots_of(source.id).filter(|s| s.is_ready() || fields[2] % 8 == 0);
     let fresh = |s: &basalt_model::snapshot::Snapshot| {

@@ -42,7 +42,7 @@ fn a_root_that_is_recreated_has_an_epoch_of_its_own() {
     world.ok(refresh);
     let found = world.get("a").clone();
     assert_eq!(found.placement, Placement::On { node: A, epoch: Epoch(2) });
-    assert!(found.replaces_root() && !found.made() && !found.settled());
+    assert!(found.replaces_root() && !found.has_root_volume() && !found.settled());
     assert_eq!(found.spec.origin, copy_of_b());
     // What it had is gone, and what comes is not there yet.
     let stages: Vec<_> = world.0.snapshots_of(id("a")).map(|s| (s.id, s.stage.clone())).collect();
@@ -65,7 +65,7 @@ fn a_root_that_is_recreated_has_an_epoch_of_its_own() {
     let again = rebuild(&world, Origin::Empty, true);
     world.busy(again, "must be stopped");
     world.report(id("a"), 2, 1);
-    assert!(world.get("a").made() && world.get("a").settled());
+    assert!(world.get("a").has_root_volume() && world.get("a").settled());
     assert!(world.0.snapshots.get(&(id("a"), shot(51))).unwrap().is_ready());
     assert!(world.0.copies.is_empty());
     // Once more, from nothing: no epoch comes twice.
@@ -95,7 +95,7 @@ fn a_rebuild_that_failed_is_over_until_the_next_request() {
     world.ok(rebuild(&world, copy_of_b(), true));
     assert!(world.get("a").is_being_rebuilt());
     world.ok(Command::Instance(InstanceCommand::Report { id: id("a"), report: rebuild_failed(2) }));
-    assert!(!world.get("a").made() && !world.get("a").is_being_rebuilt());
+    assert!(!world.get("a").has_root_volume() && !world.get("a").is_being_rebuilt());
     world.ok(rebuild(&world, Origin::Empty, true));
     assert!(world.get("a").is_being_rebuilt());
 }
@@ -114,7 +114,7 @@ fn a_root_whose_rebuild_fails_comes_back_with_its_snapshots() {
     assert!(matches!(world.refused(abort(1)), Rejected::Stale(_)), "there is none");
     world.ok(rebuild(&world, copy_of_b(), true));
     let found = world.get("a").clone();
-    assert!(found.replaces_root() && !found.made());
+    assert!(found.replaces_root() && !found.has_root_volume());
     assert_eq!(stages(&world), [(shot(1), Stage::Former), (shot(2), Stage::Deleting), (shot(51), Stage::Receiving)]);
     assert!(matches!(world.refused(abort(1)), Rejected::Stale(_)), "that is over");
     // A user's change meanwhile is not lost.
@@ -124,7 +124,10 @@ fn a_root_whose_rebuild_fails_comes_back_with_its_snapshots() {
     world.ok(abort(2));
     let kept = world.get("a").clone();
     assert_eq!(kept.placement.owner(), Some((A, Epoch(2))), "no epoch comes twice");
-    assert_eq!((kept.pending.kept_root, kept.phase(), kept.made()), (Some(Epoch(1)), Some(Phase::Stopped), true));
+    assert_eq!(
+        (kept.pending.kept_root, kept.phase(), kept.has_root_volume()),
+        (Some(Epoch(1)), Some(Phase::Stopped), true)
+    );
     assert_eq!((&kept.spec.origin, kept.spec.description.as_str()), (&before.spec.origin, "changed"));
     assert_eq!(stages(&world), had);
     assert!(world.0.copies.is_empty(), "the source is free again");
@@ -173,7 +176,7 @@ fn a_refresh_replaces_what_the_source_has_no_more() {
         );
         // The owner's report on an earlier request ends nothing.
         world.report(id("a"), 1, 0);
-        assert!(world.get("a").made() && !world.get("a").settled() && !world.0.copies.is_empty());
+        assert!(world.get("a").has_root_volume() && !world.get("a").settled() && !world.0.copies.is_empty());
         let epoch = Epoch(1);
         let generation = Generation(1);
         let at = Timestamp(9);

@@ -76,7 +76,10 @@ fn a_guarded_instance_goes_on_with_its_copy() {
     world.ok(take_over("a", 1, B, ROUND));
     let lost = world.get("a");
     assert_eq!(lost.placement.moving().unwrap().stage(), Some(LiveStage::Lost));
-    assert!(lost.placement.owner() == Some((A, Epoch(1))) && !lost.placement.is_tended(), "until the copy is complete");
+    assert!(
+        lost.placement.owner() == Some((A, Epoch(1))) && !lost.placement.is_supervised(),
+        "until the copy is complete"
+    );
     for command in [run(Intent::Stopped), take_over("a", 1, B, ROUND), take(1)] {
         world.busy(command, "being moved");
     }

@@ -33,7 +33,7 @@ fn a_move_has_one_commit_and_its_aborts_leave_all_as_it_was() {
     world.ok(landed(3));
     assert!(matches!(world.refused(abort(3)), Rejected::Stale(_)));
     let moved = world.get("a");
-    assert_eq!((moved.placement.owner(), moved.made(), moved.settled()), (Some((B, Epoch(3))), true, true));
+    assert_eq!((moved.placement.owner(), moved.has_root_volume(), moved.settled()), (Some((B, Epoch(3))), true, true));
     assert_eq!(world.0.snapshots_of(id("a")).count(), 1);
     // Further reports from the source are stale.
     assert!(matches!(world.refused(taken(1)), Rejected::Stale(_)));
@@ -196,14 +196,14 @@ fn a_running_container_is_stopped_late_and_started_at_its_target() {
     let mut world = running();
     world.busy(relocate_running(&world, A), "stays on its member");
     world.ok(relocate_running(&world, B));
-    assert!(world.get("a").placement.is_tended());
+    assert!(world.get("a").placement.is_supervised());
     for command in [run(Intent::Stopped), take(1), relocate_running(&world, B)] {
         world.busy(command, "being moved");
     }
     assert!(matches!(world.refused(landed(2)), Rejected::Stale(_)), "the guest still runs");
     assert!(matches!(world.refused(advance(2, LiveStage::Stopped)), Rejected::Stale(_)), "nobody has asked for that");
     world.ok(advance(2, LiveStage::Stopping));
-    assert!(!world.get("a").placement.is_tended());
+    assert!(!world.get("a").placement.is_supervised());
     assert!(matches!(world.refused(landed(2)), Rejected::Stale(_)));
     for _ in 0..2 {
         world.ok(advance(2, LiveStage::Stopped));
@@ -220,7 +220,7 @@ fn a_vm_goes_on_at_its_target() {
     let mut world = running();
     world.ok(relocate_running(&world, B));
     world.ok(advance(2, LiveStage::Paused));
-    assert!(!world.get("a").placement.is_tended());
+    assert!(!world.get("a").placement.is_supervised());
     assert!(matches!(world.refused(landed(2)), Rejected::Stale(_)), "its memory is not there yet");
     assert!(matches!(world.refused(advance(2, LiveStage::Stopped)), Rejected::Stale(_)));
     world.ok(advance(2, LiveStage::Sent));

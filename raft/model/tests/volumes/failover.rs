@@ -42,7 +42,7 @@ fn take_over(name: &str) -> Command {
 fn a_group_is_taken_over_in_one_commit() {
     let mut world = sharing();
     let [a, b] = ["a", "b"].map(|name| world.get(name).id);
-    assert!(world.0.stays_with_member(world.get("a")).unwrap().contains("instance b"));
+    assert!(world.0.takeover_blocker(world.get("a")).unwrap().contains("instance b"));
     world.ok(keep("b"));
     world.busy(take_over("a"), "instance b may still run");
     world.ok(guard("b"));
@@ -71,14 +71,14 @@ fn a_group_is_taken_over_in_one_commit() {
 fn what_keeps_a_group_from_failing_over_is_named() {
     let mut world = sharing();
     world.ok(world.attach("b", None));
-    assert_eq!(world.0.stays_with_member(world.get("a")), None);
+    assert_eq!(world.0.takeover_blocker(world.get("a")), None);
     let mut old = World(world.0.clone());
     old.0.feature_level = LEVEL_9;
     let mut vm = World(world.0.clone());
     vm.0.instances.get_mut(&world.get("a").id).unwrap().spec.kind = Kind::VirtualMachine;
     world.made(CustomVolume { owner: B, ..volume(2, "data") });
     for (mut world, why) in [(old, "upgraded"), (vm, "dir pool p"), (world, "another storage volume data")] {
-        assert!(world.0.stays_with_member(world.get("a")).unwrap().contains(why), "{why}");
+        assert!(world.0.takeover_blocker(world.get("a")).unwrap().contains(why), "{why}");
         world.refused(take_over("a"));
     }
 }

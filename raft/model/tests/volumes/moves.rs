@@ -147,7 +147,7 @@ fn a_move_to_another_pool_leaves_the_volumes_alone() {
 fn a_running_vm_keeps_its_disks_and_no_files() {
     let mut world = World::attached();
     world.made(CustomVolume { content: Content::Block, ..volume(2, "disk") });
-    let stops = |instance: &Instance, spec| world.0.volume_that_stops(instance, &instance.project, &spec);
+    let stops = |instance: &Instance, spec| world.0.volume_live_migration_blocker(instance, &instance.project, &spec);
     let mut vm = world.get("a").clone();
     assert_eq!(stops(&vm, vm.spec.clone()), None, "a container starts again");
     vm.spec.kind = Kind::VirtualMachine;

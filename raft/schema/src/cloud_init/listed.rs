@@ -1,4 +1,4 @@
-//! The users that data for cloud-init lists.
+//! Reads the list of users from cloud-init data.
 
 use serde::{Deserialize, Deserializer};
 use serde_json::Value;
@@ -43,7 +43,7 @@ impl Listed {
         let entries = match users {
             Value::Array(entries) => entries,
             Value::String(_) => vec![users],
-            Value::Object(by_name) => by_name.into_iter().filter_map(entry).collect(),
+            Value::Object(by_name) => by_name.into_iter().filter_map(|(name, value)| entry(name, value)).collect(),
             Value::Null | Value::Bool(_) | Value::Number(_) => Vec::new(),
         };
         Some(Self { entries, is_list })
@@ -51,7 +51,7 @@ impl Listed {
 }
 
 /// Converts a user of the older form `NAME: true` or `NAME: {FIELDS}`.
-fn entry((name, value): (String, Value)) -> Option<Value> {
+fn entry(name: String, value: Value) -> Option<Value> {
     if let Value::Object(mut fields) = value {
         fields.insert("name".to_owned(), name.into());
         return Some(fields.into());

@@ -43,6 +43,6 @@ table! {
 }
 
 /// Whether a key is about an S3 store.
-pub fn is_of_store(key: &str) -> bool {
+pub fn is_s3_key(key: &str) -> bool {
     [S3_BUCKET.name(), S3_ENDPOINT.name(), S3_PATH_STYLE.name(), S3_PREFIX.name(), S3_REGION.name()].contains(&key)
 }

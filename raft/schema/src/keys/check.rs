@@ -33,7 +33,7 @@ pub(super) use vm::{CPU_FLAGS, CPU_MODEL, HARDWARE_ID, NODES, PCI_ADDRESS};
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Check {
     Text,
-    /// Text without line breaks, which end a value in the files that are written from it.
+    /// Text without line breaks, which would end the value in a generated file.
     Line,
     /// Value of an environment variable, which the key is named after.
     Variable,
@@ -43,12 +43,12 @@ pub enum Check {
     Lxc,
     /// A format that only keys of containers have.
     Container(Format),
-    /// One that only keys of virtual machines have.
+    /// A format that only keys of virtual machines have.
     Vm(VmFormat),
     Bool,
     /// A whole number in this range.
     Number(u64, u64),
-    /// One of these.
+    /// One of these words.
     OneOf(&'static [&'static str]),
     /// `limits.cpu`.
     Cpu,
@@ -74,7 +74,7 @@ pub enum Check {
     Gateway6,
     /// An IP address.
     Address,
-    /// The same, or `none`.
+    /// An IP address, or `none`.
     AddressOrNone,
     /// The address of a gateway, `auto` or `none`.
     NextHop,
@@ -117,7 +117,7 @@ pub enum Check {
     Span,
     /// Five cron fields, or aliases such as `@daily`; several with `, ` between them.
     Schedule,
-    /// The same for what never starts: at least one time.
+    /// Like `Schedule`, but with at least one time, and without `@startup`.
     Times,
     /// A pattern for names of snapshots.
     SnapshotPattern,
@@ -127,20 +127,20 @@ pub enum Check {
     Mode,
     /// An architecture, under any of its names.
     Architecture,
-    /// A key for SSH, after the user of the guest who has it.
+    /// An SSH key, prefixed with the name of the guest user who gets it.
     SshKey,
 }
 
 /// Accepted values of a key, and their parser.
 #[derive(Debug)]
-pub struct Takes<T> {
+pub struct ValueFormat<T> {
     pub(super) check: Check,
     read: fn(Check, &str) -> Option<T>,
 }
 
-impl<T> Takes<T> {
-    /// Parses a value. Returns `None` if it is invalid, and for words such as `none` and `auto`. Text is returned as an
-    /// earlier release has stored it: one bad line must not take the good ones with it.
+impl<T> ValueFormat<T> {
+    /// Parses a value. Returns `None` if it is invalid, and for words such as `none` and `auto`. Plain text is returned
+    /// unchecked, so that one invalid line that an earlier release stored does not discard the valid ones.
     pub(super) fn read(&self, text: &str) -> Option<T> {
         if !self.check.is_text() {
             self.check.accepts(text).ok()?;
@@ -149,11 +149,11 @@ impl<T> Takes<T> {
     }
 }
 
-const fn takes<T>(check: Check, read: fn(Check, &str) -> Option<T>) -> Takes<T> {
-    Takes { check, read }
+const fn value_format<T>(check: Check, read: fn(Check, &str) -> Option<T>) -> ValueFormat<T> {
+    ValueFormat { check, read }
 }
 
-fn whole<T: FromStr>(_: Check, text: &str) -> Option<T> {
+fn from_text<T: FromStr>(_: Check, text: &str) -> Option<T> {
     text.parse().ok()
 }
 
@@ -178,83 +178,90 @@ fn word(check: Check, text: &str) -> Option<&'static str> {
     }
 }
 
-pub(super) const TEXT: Takes<String> = text();
-pub(super) const LINE: Takes<String> = takes(Check::Line, whole);
-pub(super) const VARIABLE: Takes<String> = takes(Check::Variable, whole);
-pub(super) const SYSCTL: Takes<String> = takes(Check::Sysctl, whole);
-pub(super) const LXC: Takes<String> = takes(Check::Lxc, whole);
-pub(super) const BOOL: Takes<bool> = takes(Check::Bool, flag);
-pub(super) const CPU: Takes<Cpu> = takes(Check::Cpu, |_, text| limit::parse_cpu(text).ok());
-pub(super) const ALLOWANCE: Takes<Allowance> = takes(Check::Allowance, |_, text| limit::parse_allowance(text).ok());
-pub(super) const MEMORY: Takes<Memory> = takes(Check::Memory, |_, text| limit::parse_memory(text).ok());
-pub(super) const SIZE: Takes<u64> = takes(Check::Size, |_, text| limit::parse_bytes(text).ok());
-pub(super) const RATE: Takes<u64> = takes(Check::Rate, |_, text| limit::parse_rate(text).ok());
-pub(super) const DISK_RATE: Takes<DiskRate> = takes(Check::DiskRate, |_, text| limit::parse_disk_rate(text).ok());
-pub(super) const SUBNET4: Takes<Ipv4Net> = takes(Check::Subnet4, whole);
-pub(super) const SUBNET6: Takes<Ipv6Net> = takes(Check::Subnet6, whole);
-pub(super) const RANGES4: Takes<Ranges<Ipv4Addr>> = takes(Check::Ranges4, |_, text| parse_ranges(text).ok());
-pub(super) const RANGES6: Takes<Ranges<Ipv6Addr>> = takes(Check::Ranges6, |_, text| parse_ranges(text).ok());
-pub(super) const GATEWAY4: Takes<Ipv4Net> = takes(Check::Gateway4, whole);
-pub(super) const GATEWAY6: Takes<Ipv6Net> = takes(Check::Gateway6, whole);
-pub(super) const NEXT_HOP: Takes<String> = takes(Check::NextHop, whole);
-pub(super) const ADDRESSES: Takes<Vec<IpAddr>> = takes(Check::Addresses, list);
-pub(super) const MAC: Takes<Mac> = takes(Check::Mac, whole);
-pub(super) const NETWORKS: Takes<Vec<IpNet>> = takes(Check::Networks, |_, text| parse_networks(text).ok());
-pub(super) const NETWORKS4: Takes<Vec<IpNet>> = takes(Check::Networks4, |_, text| parse_networks(text).ok());
-pub(super) const NETWORKS6: Takes<Vec<IpNet>> = takes(Check::Networks6, |_, text| parse_networks(text).ok());
-pub(super) const NETWORK_NAME: Takes<NetworkName> = takes(Check::NetworkName, name);
-pub(super) const INTERFACE: Takes<NetworkName> = takes(Check::Interface, whole);
-pub(super) const REMOTES: Takes<String> = takes(Check::Remotes, whole);
-pub(super) const DOMAIN: Takes<String> = takes(Check::Domain, name);
-pub(super) const DOMAINS: Takes<String> = takes(Check::Domains, name);
-pub(super) const LISTEN: Takes<String> = takes(Check::Listen, whole);
-pub(super) const PATHS: Takes<String> = takes(Check::Paths, whole);
-pub(super) const HTTPS_URL: Takes<String> = takes(Check::HttpsUrl, whole);
-pub(super) const PROXY: Takes<Proxy> = takes(Check::Proxy, |_, text| parse_proxy(text).ok());
-pub(super) const ORIGIN: Takes<String> = takes(Check::Origin, |_, text| Some(url::canonical(text)));
-pub(super) const EXPIRY: Takes<u64> = takes(Check::Expiry, |_, text| parse_expiry(text).ok());
-pub(super) const LEASE: Takes<u64> = takes(Check::Lease, |_, text| parse_lease(text).ok());
-pub(super) const INTERVAL: Takes<u64> = takes(Check::Interval, |_, text| parse_interval(text).ok());
-pub(super) const SPAN: Takes<Span> = takes(Check::Span, |_, text| parse_span(text).ok());
-pub(super) const SCHEDULE: Takes<Schedule> = takes(Check::Schedule, |_, text| Schedule::parse(text).ok());
-pub(super) const TIMES: Takes<Schedule> = takes(Check::Times, |_, text| Schedule::parse(text).ok());
-pub(super) const SNAPSHOT_PATTERN: Takes<String> = takes(Check::SnapshotPattern, whole);
-pub(super) const RLIMIT: Takes<String> = takes(Check::Rlimit, whole);
-pub(super) const MODE: Takes<u32> = takes(Check::Mode, |_, text| u32::from_str_radix(text, 8).ok());
-pub(super) const SSH_KEY: Takes<String> = takes(Check::SshKey, whole);
-pub(super) const ARCHITECTURE: Takes<&'static str> = takes(Check::Architecture, |_, text| kernel_name(text).ok());
+pub(super) const TEXT: ValueFormat<String> = text();
+pub(super) const LINE: ValueFormat<String> = value_format(Check::Line, from_text);
+pub(super) const VARIABLE: ValueFormat<String> = value_format(Check::Variable, from_text);
+pub(super) const SYSCTL: ValueFormat<String> = value_format(Check::Sysctl, from_text);
+pub(super) const LXC: ValueFormat<String> = value_format(Check::Lxc, from_text);
+pub(super) const BOOL: ValueFormat<bool> = value_format(Check::Bool, flag);
+pub(super) const CPU: ValueFormat<Cpu> = value_format(Check::Cpu, |_, text| limit::parse_cpu(text).ok());
+pub(super) const ALLOWANCE: ValueFormat<Allowance> =
+    value_format(Check::Allowance, |_, text| limit::parse_allowance(text).ok());
+pub(super) const MEMORY: ValueFormat<Memory> = value_format(Check::Memory, |_, text| limit::parse_memory(text).ok());
+pub(super) const SIZE: ValueFormat<u64> = value_format(Check::Size, |_, text| limit::parse_bytes(text).ok());
+pub(super) const RATE: ValueFormat<u64> = value_format(Check::Rate, |_, text| limit::parse_rate(text).ok());
+pub(super) const DISK_RATE: ValueFormat<DiskRate> =
+    value_format(Check::DiskRate, |_, text| limit::parse_disk_rate(text).ok());
+pub(super) const SUBNET4: ValueFormat<Ipv4Net> = value_format(Check::Subnet4, from_text);
+pub(super) const SUBNET6: ValueFormat<Ipv6Net> = value_format(Check::Subnet6, from_text);
+pub(super) const RANGES4: ValueFormat<Ranges<Ipv4Addr>> =
+    value_format(Check::Ranges4, |_, text| parse_ranges(text).ok());
+pub(super) const RANGES6: ValueFormat<Ranges<Ipv6Addr>> =
+    value_format(Check::Ranges6, |_, text| parse_ranges(text).ok());
+pub(super) const GATEWAY4: ValueFormat<Ipv4Net> = value_format(Check::Gateway4, from_text);
+pub(super) const GATEWAY6: ValueFormat<Ipv6Net> = value_format(Check::Gateway6, from_text);
+pub(super) const NEXT_HOP: ValueFormat<String> = value_format(Check::NextHop, from_text);
+pub(super) const ADDRESSES: ValueFormat<Vec<IpAddr>> = value_format(Check::Addresses, list);
+pub(super) const MAC: ValueFormat<Mac> = value_format(Check::Mac, from_text);
+pub(super) const NETWORKS: ValueFormat<Vec<IpNet>> = value_format(Check::Networks, |_, text| parse_networks(text).ok());
+pub(super) const NETWORKS4: ValueFormat<Vec<IpNet>> =
+    value_format(Check::Networks4, |_, text| parse_networks(text).ok());
+pub(super) const NETWORKS6: ValueFormat<Vec<IpNet>> =
+    value_format(Check::Networks6, |_, text| parse_networks(text).ok());
+pub(super) const NETWORK_NAME: ValueFormat<NetworkName> = value_format(Check::NetworkName, name);
+pub(super) const INTERFACE: ValueFormat<NetworkName> = value_format(Check::Interface, from_text);
+pub(super) const REMOTES: ValueFormat<String> = value_format(Check::Remotes, from_text);
+pub(super) const DOMAIN: ValueFormat<String> = value_format(Check::Domain, name);
+pub(super) const DOMAINS: ValueFormat<String> = value_format(Check::Domains, name);
+pub(super) const LISTEN: ValueFormat<String> = value_format(Check::Listen, from_text);
+pub(super) const PATHS: ValueFormat<String> = value_format(Check::Paths, from_text);
+pub(super) const HTTPS_URL: ValueFormat<String> = value_format(Check::HttpsUrl, from_text);
+pub(super) const PROXY: ValueFormat<Proxy> = value_format(Check::Proxy, |_, text| parse_proxy(text).ok());
+pub(super) const ORIGIN: ValueFormat<String> = value_format(Check::Origin, |_, text| Some(url::canonical(text)));
+pub(super) const EXPIRY: ValueFormat<u64> = value_format(Check::Expiry, |_, text| parse_expiry(text).ok());
+pub(super) const LEASE: ValueFormat<u64> = value_format(Check::Lease, |_, text| parse_lease(text).ok());
+pub(super) const INTERVAL: ValueFormat<u64> = value_format(Check::Interval, |_, text| parse_interval(text).ok());
+pub(super) const SPAN: ValueFormat<Span> = value_format(Check::Span, |_, text| parse_span(text).ok());
+pub(super) const SCHEDULE: ValueFormat<Schedule> = value_format(Check::Schedule, |_, text| Schedule::parse(text).ok());
+pub(super) const TIMES: ValueFormat<Schedule> = value_format(Check::Times, |_, text| Schedule::parse(text).ok());
+pub(super) const SNAPSHOT_PATTERN: ValueFormat<String> = value_format(Check::SnapshotPattern, from_text);
+pub(super) const RLIMIT: ValueFormat<String> = value_format(Check::Rlimit, from_text);
+pub(super) const MODE: ValueFormat<u32> = value_format(Check::Mode, |_, text| u32::from_str_radix(text, 8).ok());
+pub(super) const SSH_KEY: ValueFormat<String> = value_format(Check::SshKey, from_text);
+pub(super) const ARCHITECTURE: ValueFormat<&'static str> =
+    value_format(Check::Architecture, |_, text| kernel_name(text).ok());
 /// Action for traffic that no rule matches.
-pub(super) const ACTION: Takes<&'static str> = one_of(&["allow", "allow-stateless", "drop", "reject"]);
-pub(super) const COUNT: Takes<u64> = number(0, 4_294_967_295);
-pub(super) const BLOCK: Takes<&'static str> = one_of(&["allow", "block"]);
-pub(super) const MANAGED: Takes<&'static str> = one_of(&["allow", "block", "managed"]);
+pub(super) const ACTION: ValueFormat<&'static str> = one_of(&["allow", "allow-stateless", "drop", "reject"]);
+pub(super) const COUNT: ValueFormat<u64> = number(0, 4_294_967_295);
+pub(super) const BLOCK: ValueFormat<&'static str> = one_of(&["allow", "block"]);
+pub(super) const MANAGED: ValueFormat<&'static str> = one_of(&["allow", "block", "managed"]);
 
 /// Text that is not checked: it is for users, or written by Basalt itself.
-pub(super) const fn text<T: FromStr>() -> Takes<T> {
-    takes(Check::Text, whole)
+pub(super) const fn text<T: FromStr>() -> ValueFormat<T> {
+    value_format(Check::Text, from_text)
 }
 
-pub(super) const fn number<T: FromStr>(min: u64, max: u64) -> Takes<T> {
-    takes(Check::Number(min, max), whole)
+pub(super) const fn number<T: FromStr>(min: u64, max: u64) -> ValueFormat<T> {
+    value_format(Check::Number(min, max), from_text)
 }
 
 /// An address of one family.
-pub(super) const fn address<T: FromStr>() -> Takes<T> {
-    takes(Check::Address, whole)
+pub(super) const fn address<T: FromStr>() -> ValueFormat<T> {
+    value_format(Check::Address, from_text)
 }
 
-/// The same, or `none`, which reads as no value.
-pub(super) const fn address_or_none<T: FromStr>() -> Takes<T> {
-    takes(Check::AddressOrNone, whole)
+/// An address of one family, or `none`, which reads as no value.
+pub(super) const fn address_or_none<T: FromStr>() -> ValueFormat<T> {
+    value_format(Check::AddressOrNone, from_text)
 }
 
 /// One of these numbers.
-pub(super) const fn number_of<T: FromStr>(words: &'static [&'static str]) -> Takes<T> {
-    takes(Check::OneOf(words), whole)
+pub(super) const fn number_of<T: FromStr>(words: &'static [&'static str]) -> ValueFormat<T> {
+    value_format(Check::OneOf(words), from_text)
 }
 
-pub(super) const fn one_of(words: &'static [&'static str]) -> Takes<&'static str> {
-    takes(Check::OneOf(words), word)
+pub(super) const fn one_of(words: &'static [&'static str]) -> ValueFormat<&'static str> {
+    value_format(Check::OneOf(words), word)
 }
 
 impl Check {

@@ -48,22 +48,21 @@ impl Entry {
         Entry { checked_since: level, ..self }
     }
 
-    /// Checks whether all members of a cluster at this feature level accept this value. An empty value means "unset".
-    ///
-    /// # Errors
-    /// Gives the reason for the refusal.
+    /// Checks that all members of a cluster at this feature level accept this value. An empty value means "unset".
     pub fn accepts(&self, value: &str, level: u32) -> Result<(), String> {
-        match () {
-            () if value.is_empty() => Ok(()),
-            () if self.since > level => {
-                Err("some members run a release that does not know this key: upgrade them first".into())
-            }
-            () if self.checked_since > level => Ok(()),
-            () => self.check.accepts(value).and_then(|()| self.check.is_known(value, level)),
+        if value.is_empty() {
+            return Ok(());
         }
+        if self.since > level {
+            return Err("some members run a release that does not know this key: upgrade them first".into());
+        }
+        if self.checked_since > level {
+            return Ok(());
+        }
+        self.check.accepts(value).and_then(|()| self.check.is_known(value, level))
     }
 
-    /// Returns what `name` has in place of the `*`; `None` if it is not in this family.
+    /// Returns the part of `name` that matches the `*`; `None` if `name` is not in this family.
     pub(super) fn rest<'a>(&self, name: &'a str) -> Option<&'a str> {
         let (before, after) = self.name.split_once('*')?;
         name.strip_circumfix(before, after)

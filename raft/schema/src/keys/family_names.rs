@@ -6,7 +6,10 @@ use crate::keys::Entry;
 impl Entry {
     /// Checks the chosen part of `name`, as all members of a cluster at this feature level do.
     pub(in crate::keys) fn accepts_name(&self, name: &str, level: u32) -> Result<(), String> {
-        let Some(chosen) = self.rest(name).filter(|_| self.checked_since <= level) else { return Ok(()) };
+        if self.checked_since > level {
+            return Ok(());
+        }
+        let Some(chosen) = self.rest(name) else { return Ok(()) };
         let in_sysctl = |c: char| c.is_ascii_alphanumeric() || matches!(c, '.' | '_' | '-' | '/');
         if self.check == Check::Variable && chosen.contains('=') {
             return Err(format!("{chosen:?} is not the name of a variable: it contains ="));

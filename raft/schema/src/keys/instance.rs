@@ -304,7 +304,7 @@ pub fn describes_image(key: &str) -> bool {
     key == VOLATILE_BASE_IMAGE.name() || IMAGE.rest(key).is_some()
 }
 
-/// Returns what `volatile.vm.definition` is for a machine type that belongs to this `hardware.version`.
+/// Returns the value of `volatile.vm.definition` for a machine type that was pinned under this `hardware.version`.
 pub fn vm_definition(machine_type: &str, version: Option<&str>) -> String {
     match version {
         None => machine_type.to_owned(),
@@ -312,12 +312,12 @@ pub fn vm_definition(machine_type: &str, version: Option<&str>) -> String {
     }
 }
 
-/// Whether the guest has an API of its host.
+/// Whether the guest API is enabled.
 pub fn has_guest_api(config: &Config) -> bool {
     SECURITY_GUESTAPI.of(config) && SECURITY_DEVLXD.of(config)
 }
 
-/// Whether the guest can get images there.
+/// Whether the guest may download images through the guest API.
 pub fn has_guest_images(config: &Config) -> bool {
     SECURITY_GUESTAPI_IMAGES.of(config) || SECURITY_DEVLXD_IMAGES.of(config)
 }
@@ -332,17 +332,17 @@ pub fn inside_name(device: &str) -> String {
     VOLATILE.with(format_args!("{device}.name"))
 }
 
-/// Returns the key that stores the IPv4 address of an interface that a restore has set aside.
+/// Returns the key that stores the former IPv4 address of an interface, which a restore did not keep.
 pub fn former_ipv4(device: &str) -> String {
     VOLATILE.with(format_args!("{device}.last_state.ipv4"))
 }
 
-/// Returns the key in which LXD and Incus store by how much the owners of a container's files are shifted on disk.
+/// Returns the key in which LXD and Incus store the ID map that is applied to a container's files on disk.
 pub fn foreign_owners() -> String {
     VOLATILE.with("last_state.idmap")
 }
 
-/// Returns all keys that store what was drawn for an interface.
+/// Returns the keys that store the generated MAC address and names of an interface.
 pub fn of_interface(device: &str) -> [String; 3] {
     [hwaddr(device), host_name(device), inside_name(device)]
 }

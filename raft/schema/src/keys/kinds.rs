@@ -4,11 +4,8 @@
 use super::{Config, Entry, InvalidKey, find, instance};
 use crate::kind::Kind;
 
-/// Checks that an instance of this type can have all keys in `config`. Keys that users cannot change do not count:
-/// programs send them along with the rest, also those of another instance.
-///
-/// # Errors
-/// The keys that are only for the other type.
+/// Checks that an instance of this type can have all keys in `config`, and returns those of the other type as errors.
+/// Keys that users cannot change are ignored, because clients send them back, even when copied from another instance.
 pub fn check_kind(config: &Config, kind: Kind) -> Result<(), Vec<InvalidKey>> {
     let wrong = |(key, entry): (&String, &Entry)| match entry.kind {
         Some(only) if only != kind => {

@@ -1,19 +1,20 @@
-//! The key that was probably meant by an unknown one.
+//! Suggests a known key for a misspelled one.
 
 use super::Entry;
 
-/// The most characters that may be wrong, missing or superfluous.
-const MOST: usize = 2;
+/// Maximum edit distance of a suggestion.
+const MAX_DISTANCE: usize = 2;
 
 /// Returns the end of an error about an unknown key: a question that names the most similar key that all members of a
 /// cluster at this feature level know. It is empty if none is similar.
 pub fn hint(table: &'static [Entry], name: &str, level: u32) -> String {
     // Short names are all similar.
-    let most = MOST.min(name.len() / 3);
+    let max_distance = MAX_DISTANCE.min(name.len() / 3);
     let known = table.iter().filter(|entry| entry.since <= level && !entry.name.contains('*'));
-    // Users may send very long names.
-    let alike = known.filter(|entry| entry.name.len().abs_diff(name.len()) <= most);
-    let ranked = alike.map(|entry| (distance(name, entry.name), entry.name)).filter(|(wrong, _)| *wrong <= most);
+    // Compare lengths first, which bounds the cost for very long names.
+    let alike = known.filter(|entry| entry.name.len().abs_diff(name.len()) <= max_distance);
+    let ranked =
+        alike.map(|entry| (distance(name, entry.name), entry.name)).filter(|(wrong, _)| *wrong <= max_distance);
     ranked.min().map_or_else(String::new, |(_, key)| format!(": did you mean {key}?"))
 }
 

@@ -23,11 +23,8 @@ pub fn is_false(value: &str) -> bool {
 /// Default layout of the dates in names of snapshots, as Go's reference time.
 const DATE_LAYOUT: &str = "2006-01-02_15-04-05";
 
-/// Replaces each `{{ creation_date }}` and `{{ creation_date|date:'LAYOUT' }}` in a pattern for names of snapshots;
-/// `date` writes the date in a layout.
-///
-/// # Errors
-/// Describes what is wrong with `pattern`.
+/// Replaces each `{{ creation_date }}` and `{{ creation_date|date:'LAYOUT' }}` in a pattern for snapshot names. `date`
+/// formats the date in a given layout.
 pub fn fill_dates(pattern: &str, date: impl Fn(&str) -> String) -> Result<String, String> {
     let mut text = String::new();
     let mut rest = pattern;
@@ -52,10 +49,7 @@ fn date_layout(expression: &str) -> Result<&str, String> {
     inside('\'').or_else(|| inside('"')).ok_or_else(unknown)
 }
 
-/// Checks that a pattern gives valid names of snapshots.
-///
-/// # Errors
-/// Describes what is wrong with `pattern`.
+/// Checks that a pattern produces valid snapshot names.
 pub(super) fn check_snapshot_pattern(pattern: &str) -> Result<(), String> {
     // A layout is itself a date in that layout.
     let name = fill_dates(pattern, str::to_owned)?.replacen("%d", "0", 1);
@@ -63,9 +57,6 @@ pub(super) fn check_snapshot_pattern(pattern: &str) -> Result<(), String> {
 }
 
 /// Parses a [`Check::Expiry`](super::check::Check::Expiry) value into seconds.
-///
-/// # Errors
-/// Describes what is wrong with `text`.
 pub fn parse_expiry(text: &str) -> Result<u64, String> {
     let bad = || format!("{text:?} is not a time such as 30M (minutes), 3H (hours) or 1d (days)");
     let unit = text.chars().last().ok_or_else(bad)?;
@@ -81,14 +72,11 @@ pub fn parse_expiry(text: &str) -> Result<u64, String> {
     count.checked_mul(factor).ok_or_else(bad)
 }
 
-/// The seconds by which DHCP and DHCPv6 mean a lease that never ends; longer times do not exist there.
+/// The lease time that means "infinite" in DHCP and DHCPv6. It is also the maximum.
 const INFINITE: u64 = 0xffff_ffff;
 
 /// Parses a [`Check::Lease`](super::check::Check::Lease) value into seconds. The format is that of dnsmasq(8), so `m`
 /// means minutes.
-///
-/// # Errors
-/// Describes what is wrong with `text`.
 pub fn parse_lease(text: &str) -> Result<u64, String> {
     if text == "infinite" {
         return Ok(INFINITE);
@@ -99,9 +87,6 @@ pub fn parse_lease(text: &str) -> Result<u64, String> {
 }
 
 /// Parses a [`Check::Interval`](super::check::Check::Interval) value into seconds.
-///
-/// # Errors
-/// Describes what is wrong with `text`.
 pub fn parse_interval(text: &str) -> Result<u64, String> {
     let seconds = parse_expiry(&text.replace('m', "M")).ok().filter(|seconds| (1..=86_400).contains(seconds));
     seconds.ok_or_else(|| format!("{text:?} is not a time from a second to a day, such as 5s, 1m or 2h"))
@@ -121,9 +106,6 @@ pub struct Span {
 
 /// Parses `90S 1M 2H 3d 4w 5m 6y`: seconds, minutes, hours, days, weeks, months, years; each at most once and up to
 /// 10000.
-///
-/// # Errors
-/// Describes what is wrong with `text`.
 pub fn parse_span(text: &str) -> Result<Span, String> {
     let bad =
         || format!("{text:?} is not a time such as 1M 2H 3d 4w 5m 6y (minutes, hours, days, weeks, months, years)");
@@ -152,9 +134,6 @@ pub fn parse_span(text: &str) -> Result<Span, String> {
 }
 
 /// Parses a [`Check::Networks`](super::check::Check::Networks) value.
-///
-/// # Errors
-/// Names the part that is not a network.
 pub fn parse_networks(text: &str) -> Result<Vec<IpNet>, String> {
     let parts = text.split(',').map(str::trim).filter(|part| !part.is_empty() && *part != "none");
     let network = |part: &str| part.parse().map_err(|_| format!("{part:?} is not a network such as 127.0.0.0/8"));
@@ -162,9 +141,6 @@ pub fn parse_networks(text: &str) -> Result<Vec<IpNet>, String> {
 }
 
 /// Parses comma-separated ranges such as `10.0.0.10-10.0.0.99`; a single address is a range of one.
-///
-/// # Errors
-/// Names the part that is not a range.
 pub fn parse_ranges<T: FromStr + PartialOrd + Copy>(text: &str) -> Result<Vec<(T, T)>, String> {
     let range = |part: &str| {
         let (first, last) = part.trim().split_once('-').unwrap_or((part.trim(), part.trim()));
@@ -176,9 +152,6 @@ pub fn parse_ranges<T: FromStr + PartialOrd + Copy>(text: &str) -> Result<Vec<(T
 
 /// Parses a listen address: `192.0.2.1`, `:5353` or both. The default address is all addresses, the default port is
 /// `port`.
-///
-/// # Errors
-/// Describes what is wrong with `text`.
 pub fn parse_listen(text: &str, port: u16) -> Result<SocketAddr, String> {
     let ip = |text: &str| text.parse::<IpAddr>().ok();
     let bracketed = |text: &str| text.strip_circumfix('[', ']')?.parse::<Ipv6Addr>().ok().map(IpAddr::V6);
@@ -201,10 +174,7 @@ pub struct Proxy {
 }
 
 /// Parses the URL of an HTTP proxy: `http://user:password@proxy.example.org:3128`. Everything but the host may be
-/// missing.
-///
-/// # Errors
-/// Describes a valid URL, without repeating `text`, which may hold a password.
+/// missing. The error does not repeat `text`, which may contain a password.
 pub fn parse_proxy(text: &str) -> Result<Proxy, String> {
     let bad = || "is not the URL of an HTTP proxy such as http://proxy.example.org:3128".to_owned();
     let rest = text.trim_prefix("http://");
@@ -239,9 +209,6 @@ fn decoded(text: &str) -> Option<String> {
 }
 
 /// Parses a list of ports such as `80,90-99` into ranges.
-///
-/// # Errors
-/// Names the part that is neither a port nor a range.
 pub fn ports(text: &str) -> Result<Vec<(u16, u16)>, String> {
     let range = |part: &str| {
         let (first, last) = part.trim().split_once('-').unwrap_or((part.trim(), part.trim()));
@@ -252,11 +219,8 @@ pub fn ports(text: &str) -> Result<Vec<(u16, u16)>, String> {
     text.split(',').map(range).collect()
 }
 
-/// Splits a key for SSH into the user who has it, and a public key or, without blanks, the account that has the public
-/// keys.
-///
-/// # Errors
-/// Describes a valid key.
+/// Splits an SSH key setting into the user name and the key. The key is either a public key or, if it has no blanks, an
+/// account to import keys from, such as `gh:NAME`.
 pub fn parse_ssh_key(text: &str) -> Result<(&str, &str), String> {
     let is_name = |name: &str| !name.is_empty() && !name.contains(char::is_whitespace);
     let is_key = |key: &str| match key.split_once([' ', ':']) {

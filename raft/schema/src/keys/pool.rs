@@ -72,7 +72,7 @@ table! {
     USER: Family = "user.*", TEXT, "", "For your own use.", live;
 }
 
-/// The keys of ceph pools alone. They cannot be changed.
+/// The keys that only ceph pools have. They cannot be changed.
 pub const CEPH: [&str; 5] = [
     CEPH_CLUSTER_NAME.name(),
     CEPH_OSD_DATA_POOL_NAME.name(),
@@ -81,7 +81,7 @@ pub const CEPH: [&str; 5] = [
     CEPH_USER_NAME.name(),
 ];
 
-/// All defaults of storage volumes: each key of theirs, after this prefix.
+/// The pool's defaults for storage volumes: each volume key, with the prefix `volume.`.
 pub const VOLUME: Family = Family { entry: Entry::new("volume.*", check::Check::Text, "", "") };
 
 /// Returns the rate limit of transfers to and from a pool, in bytes per second.

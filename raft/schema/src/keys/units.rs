@@ -8,9 +8,6 @@ const MIB: u64 = 1 << 20;
 
 /// Refuses numbers without a unit that are too small to be meant as bytes. Apply does not use this check, because
 /// earlier releases have stored such values.
-///
-/// # Errors
-/// Names the keys, and suggests a unit.
 pub fn check_units(table: &'static [Entry], config: &Config) -> Result<(), Vec<InvalidKey>> {
     let mut invalid = Vec::new();
     for (key, value) in config {

@@ -1,12 +1,12 @@
-//! Follows a stream of `btrfs send` in any directory: the volume of an optimized backup.
+//! Applies a `btrfs send` stream to a directory in any pool, to import an optimized backup.
 //!
-//! A stream is a list of commands on files, complete or against the state before it. The program `btrfs receive` would
-//! need a pool of the same kind, and the rights of the host for what a stranger has written. Here each command goes through
-//! [`basalt_storage::confined`], in the directory of a state that nobody else knows. A command may need data of the
-//! state before. ZFS pools do not offer that state, so what has changed since is noted: there, no command may need that.
+//! A stream is a list of file commands, either complete or relative to the previous state. `btrfs receive` would need a
+//! Btrfs pool, and would run untrusted input with the host's privileges. Here each command goes through
+//! [`basalt_storage::confined`], in a private directory. A clone command may need data of the previous state. ZFS pools
+//! cannot provide that state, so changed files are tracked, and a command that needs their old data is refused.
 //!
 //! ```text
-//!  stream of an instance:  rootfs/ metadata.yaml templates/      as here; anything else is put aside, and removed at the end
+//!  stream of an instance:  rootfs/ metadata.yaml templates/      kept; other entries are renamed, then removed
 //!  stream of a volume:     the files themselves                  in rootfs/
 //!  stream with a disk:     root.img
 //! ```
@@ -31,38 +31,40 @@ use uuid::Uuid;
 
 use super::layout::Subject;
 
-/// What the names begin with that mean nothing here. New files have such names, too, until they get their own.
-const ASIDE: &str = "stream.";
+/// Prefix for top-level names that Basalt does not use. New files have such names, too, until the stream renames them.
+const UNUSED_PREFIX: &str = "stream.";
 
-/// The bits that the mode may keep, for each inode whose ACL could not be stored. A mode follows its ACL, perhaps in a later
+/// The allowed mode bits of each inode whose ACL could not be stored. The mode is set after the ACL, perhaps in a later
 /// stream.
 pub(super) type ModeLimits = HashMap<u64, u32>;
 
-/// Follows one stream.
+/// Applies one stream.
 pub(super) struct Player<'a> {
     tree: &'a Tree,
-    /// The state before, if it can still be read.
+    /// The previous state, if it can still be read.
     before: Option<Tree>,
     ids: &'a Ids,
-    /// The directory of a user's files: there are no others.
+    /// For a storage volume, the directory that receives all files of the stream.
     within: Option<&'static str>,
-    /// Names that have a meaning at the top.
+    /// The top-level names that Basalt uses.
     known: [&'static str; 3],
     /// The file that was written last, by the path in the stream.
     open: Option<(Vec<u8>, File)>,
-    /// Whether the state began as that of the stream before.
+    /// Whether the stream is incremental to the previous one.
     is_increment: bool,
-    /// Names and files that an increment has changed: they are no longer as in the state before.
+    /// Paths and inodes that an incremental stream has changed, and that differ from the previous state.
     renamed: HashSet<PathBuf>,
     written: HashSet<(u64, u64)>,
     limits: &'a mut ModeLimits,
 }
 
 impl<'a> Player<'a> {
-    /// For the state in `tree`, which is attached as that.
+    /// Creates a player for the state in `tree`, which is the directory of `attached`.
     pub(super) fn new(
-        (tree, before): (&'a Tree, Option<Tree>),
-        (subject, ids): (Subject, &'a Ids),
+        tree: &'a Tree,
+        before: Option<Tree>,
+        subject: Subject,
+        ids: &'a Ids,
         attached: &Attached,
         limits: &'a mut ModeLimits,
     ) -> Self {
@@ -77,7 +79,8 @@ impl<'a> Player<'a> {
         Player { tree, before, ids, within, known, open: None, is_increment: false, renamed, written, limits }
     }
 
-    /// Follows all commands. The state is that after the stream `before`, if there was one. Returns the name of the new one.
+    /// Applies all commands, on top of the state of stream `before`, if there was one. Returns the UUID of the new
+    /// state.
     pub(super) fn play(&mut self, input: &mut dyn Read, before: Option<Uuid>) -> io::Result<Uuid> {
         let mut stream = Stream::new(input);
         let Head { state, parent } = stream.begin()?;
@@ -91,20 +94,21 @@ impl<'a> Player<'a> {
             if command.kind == K::End {
                 return Ok(state);
             }
-            self.follow(&command, state).map_err(|error| named(&command, error))?;
+            self.apply_command(&command, state).map_err(|error| with_path(&command, error))?;
             let is_new = matches!(command.kind, K::File | K::Directory | K::Fifo | K::Socket | K::Device);
             if is_new && !self.limits.is_empty() {
-                // It may have the inode of an entry that was removed.
+                // The new entry may reuse the inode of a removed one.
                 self.limits.remove(&self.tree.stat(self.entry(command.value(A::Path)?)?)?.identity.1);
             }
         }
     }
 
-    /// Checks what there is now: the host relies on the top of a volume. After the last stream, removes what was put aside.
+    /// Validates the top level of the volume, on which the host relies. After the last stream, removes the unused
+    /// entries.
     pub(super) fn finish(&mut self, is_last: bool) -> io::Result<()> {
         self.open = None;
-        for entry in self.tree.read_dir("")?.iter().filter(|_| is_last) {
-            if entry.name.as_bytes().starts_with(ASIDE.as_bytes()) {
+        for entry in self.tree.read_dir("")? {
+            if is_last && entry.name.as_bytes().starts_with(UNUSED_PREFIX.as_bytes()) {
                 self.tree.remove_all(&entry.name)?;
             }
         }
@@ -137,14 +141,15 @@ impl<'a> Player<'a> {
         }
         for entry in self.tree.read_dir("")? {
             let is_known = self.known.iter().any(|known| entry.name == *known);
-            if is_known || entry.name.as_bytes().starts_with(ASIDE.as_bytes()) {
+            if is_known || entry.name.as_bytes().starts_with(UNUSED_PREFIX.as_bytes()) {
                 self.tree.remove_all(&entry.name)?;
             }
         }
         Ok(())
     }
 
-    /// The place of a path; `None` for the volume's own directory, which is not the stream's.
+    /// Maps a path of the stream to a path in the volume. `None` for the volume's own directory, which the stream must
+    /// not change.
     fn place(&self, path: &[u8]) -> Option<PathBuf> {
         let path = Path::new(OsStr::from_bytes(path));
         if let Some(within) = self.within {
@@ -155,21 +160,21 @@ impl<'a> Player<'a> {
         if self.known.iter().any(|known| top == *known) {
             Some(path.to_owned())
         } else {
-            let mut aside = OsStr::new(ASIDE).to_owned();
+            let mut aside = OsStr::new(UNUSED_PREFIX).to_owned();
             aside.push(top);
             Some(std::iter::once(aside.as_os_str()).chain(parts).collect())
         }
     }
 
-    /// The place of an entry, which the top of a volume is not.
+    /// Like `place`, but refuses the top of the volume.
     fn entry(&self, path: &[u8]) -> io::Result<PathBuf> {
-        match self.place(path).filter(|_| !path.is_empty()) {
-            Some(place) => Ok(place),
-            None => Err(bad("would replace the volume")),
+        match self.place(path) {
+            Some(place) if !path.is_empty() => Ok(place),
+            Some(_) | None => Err(bad("would replace the volume")),
         }
     }
 
-    fn follow(&mut self, command: &Command<'_>, me: Uuid) -> io::Result<()> {
+    fn apply_command(&mut self, command: &Command<'_>, me: Uuid) -> io::Result<()> {
         let path = command.value(A::Path)?;
         let tree = self.tree;
         match command.kind {
@@ -178,39 +183,39 @@ impl<'a> Player<'a> {
             K::Allocate => apply::punch(self.file(path)?, *command),
             K::Clone => self.clone_range(command, me),
             K::Truncate => self.file(path)?.set_len(command.number(A::Size)?),
-            K::File => tree.create(self.new_entry(path)?, 0o600).map(drop),
-            K::Directory => tree.mkdir(self.new_entry(path)?, 0o700),
-            K::Fifo => tree.mkfifo(self.new_entry(path)?, 0o600),
-            K::Socket => tree.mknod(self.new_entry(path)?, NodeKind::Socket, 0o600, 0),
+            K::File => tree.create(self.changed_entry(path)?, 0o600).map(drop),
+            K::Directory => tree.mkdir(self.changed_entry(path)?, 0o700),
+            K::Fifo => tree.mkfifo(self.changed_entry(path)?, 0o600),
+            K::Socket => tree.mknod(self.changed_entry(path)?, NodeKind::Socket, 0o600, 0),
             K::Device => {
                 let is_character = command.number(A::Mode)? & 0o170_000 == 0o020_000;
                 let device = command.number(A::Device)?;
                 let found = if is_character { Some(device) } else { None };
-                // Any other node stays as the mark of a deleted file, which nobody can open.
+                // Any other device becomes a whiteout (character device 0:0), which cannot be opened.
                 let device = found.filter(|device| is_harmless((NodeKind::CharDevice, *device))).unwrap_or(0);
-                tree.mknod(self.new_entry(path)?, NodeKind::CharDevice, 0o600, device)
+                tree.mknod(self.changed_entry(path)?, NodeKind::CharDevice, 0o600, device)
             }
-            K::Symlink => tree.symlink(OsStr::from_bytes(command.value(A::PathLink)?), self.new_entry(path)?),
-            K::Link => tree.hard_link(self.entry(command.value(A::PathLink)?)?, self.new_entry(path)?),
+            K::Symlink => tree.symlink(OsStr::from_bytes(command.value(A::PathLink)?), self.changed_entry(path)?),
+            K::Link => tree.hard_link(self.entry(command.value(A::PathLink)?)?, self.changed_entry(path)?),
             K::Rename => {
                 self.open = None;
-                let from = self.new_entry(path)?;
-                let to = self.new_entry(command.value(A::PathTo)?)?;
+                let from = self.changed_entry(path)?;
+                let to = self.changed_entry(command.value(A::PathTo)?)?;
                 tree.rename(from, to)
             }
             K::Unlink | K::RemoveDirectory => {
                 self.open = None;
-                tree.remove(self.new_entry(path)?)
+                tree.remove(self.changed_entry(path)?)
             }
             K::SetXattr | K::RemoveXattr | K::Mode | K::Owner | K::Times => match self.place(path) {
-                Some(place) => self.dress(&place, command),
+                Some(place) => self.set_metadata(&place, command),
                 None => Ok(()),
             },
             K::Subvolume | K::Snapshot | K::End => Err(bad("is not a complete volume")),
         }
     }
 
-    fn dress(&mut self, place: &Path, command: &Command<'_>) -> io::Result<()> {
+    fn set_metadata(&mut self, place: &Path, command: &Command<'_>) -> io::Result<()> {
         let node = self.tree.node(place)?;
         let (_, inode) = node.attributes().identity;
         match command.kind {
@@ -227,8 +232,8 @@ impl<'a> Player<'a> {
         }
     }
 
-    /// The place of an entry that is about to change.
-    fn new_entry(&mut self, path: &[u8]) -> io::Result<PathBuf> {
+    /// Like `entry`, and records that the entry is about to change.
+    fn changed_entry(&mut self, path: &[u8]) -> io::Result<PathBuf> {
         let place = self.entry(path)?;
         if self.is_increment {
             self.renamed.insert(place.clone());
@@ -236,7 +241,7 @@ impl<'a> Player<'a> {
         Ok(place)
     }
 
-    /// Opens a file for writing. Many commands in a row are for the same one.
+    /// Opens a file for writing. The last file stays open, as consecutive commands usually concern the same one.
     fn file(&mut self, path: &[u8]) -> io::Result<&File> {
         if self.open.as_ref().is_none_or(|(open, _)| open != path) {
             let place = self.entry(path)?;
@@ -248,7 +253,7 @@ impl<'a> Player<'a> {
         self.open.as_ref().map(|(_, file)| file).ok_or_else(|| bad("names no file"))
     }
 
-    /// Copies a part of another file, of this state or of the one before.
+    /// Copies a range from another file of this state or of the previous one.
     fn clone_range(&mut self, command: &Command<'_>, me: Uuid) -> io::Result<()> {
         let source = self.entry(command.value(A::ClonePath)?)?;
         let is_earlier = command.uuid(A::CloneUuid)? != me;
@@ -258,17 +263,21 @@ impl<'a> Player<'a> {
                 return Err(bad("needs a file that has changed since: import it into a Btrfs or directory pool"));
             }
         }
-        let from = self.before.as_ref().filter(|_| is_earlier).unwrap_or(self.tree).open_file(&source)?;
+        let tree = match &self.before {
+            Some(before) if is_earlier => before,
+            Some(_) | None => self.tree,
+        };
+        let from = tree.open_file(&source)?;
         apply::share(&from, self.file(command.value(A::Path)?)?, *command)
     }
 }
 
-/// Says which file it was.
-fn named(command: &Command<'_>, error: io::Error) -> io::Error {
+/// Adds the command's path to an error.
+fn with_path(command: &Command<'_>, error: io::Error) -> io::Error {
     let Ok(path) = command.value(A::Path) else { return error };
     let path: String = String::from_utf8_lossy(path).chars().take(200).collect();
     match error.raw_os_error() {
-        // Its code says who is at fault.
+        // Keep an OS error unchanged: its code decides whether the file or the host is at fault.
         Some(_) => error,
         None => io::Error::new(error.kind(), format!("{path:?}: {error}")),
     }

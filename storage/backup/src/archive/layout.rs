@@ -1,4 +1,4 @@
-//! Where things are in a backup file. Pure.
+//! The layout of the members of a backup file. Pure.
 
 use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt;
@@ -11,11 +11,11 @@ use basalt_storage::image::rules::{Action, METADATA, TEMPLATES};
 use basalt_storage::image::tarball::{Member, MemberKind};
 use basalt_storage::volume::ROOTFS;
 
-/// Longest path: that in a volume, after `backup/snapshots/NAME/`.
-const PATH: usize = MAX_PATH + 3 * 256;
-const TARGET: usize = 4095;
+/// Maximum length of a member's path: that of a path in a volume, plus `backup/snapshots/NAME/`.
+const MAX_MEMBER_PATH: usize = MAX_PATH + 3 * 256;
+const MAX_LINK_TARGET: usize = 4095;
 
-/// What a backup is of.
+/// The kind of instance or volume in a backup.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Subject {
     Container,
@@ -25,7 +25,7 @@ pub enum Subject {
 }
 
 impl Subject {
-    /// Name of the volume as it was when the backup was made.
+    /// Name of the directory with the volume's state at the time of the backup.
     pub(super) fn main(self) -> &'static str {
         match self {
             Subject::Container => "container",
@@ -59,7 +59,7 @@ pub(super) enum State {
     Main,
 }
 
-/// What a member is.
+/// The role of a member of the archive.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum Place<'a> {
     /// Part of the tree of a state.
@@ -68,7 +68,7 @@ pub(super) enum Place<'a> {
     Disk(State),
     /// A whole state, as a stream of its file system.
     Stream(State),
-    /// Means nothing here.
+    /// A member that is ignored.
     Other,
 }
 
@@ -81,7 +81,7 @@ pub(super) struct Layout {
 }
 
 impl Layout {
-    /// Says what the member of this name is.
+    /// Classifies a member by its path.
     pub(super) fn locate<'a>(&self, path: &'a [u8]) -> Result<Place<'a>, &'static str> {
         let parts = parts(path)?;
         let (top, rest) = match parts.as_slice() {
@@ -108,7 +108,7 @@ impl Layout {
         if let Some(state) = known(name) {
             return Ok(Place::Tree(state, rest.to_vec()));
         }
-        let file = |ending: &[u8]| name.strip_suffix(ending).filter(|_| rest.is_empty());
+        let file = |ending: &[u8]| if rest.is_empty() { name.strip_suffix(ending) } else { None };
         if let Some(state) = file(b".img").and_then(&known) {
             return Ok(Place::Disk(state));
         }
@@ -125,10 +125,10 @@ impl Layout {
         }
     }
 
-    /// Says what to create for a member in the tree of a state.
+    /// Decides what to create for a member in the tree of a state.
     pub(super) fn action(&self, state: State, inner: &[&[u8]], member: &Member) -> Result<Action, &'static str> {
         let Some(path) = self.path(inner) else { return Ok(Action::Skip) };
-        // Incus has a link to the file with the variables.
+        // Incus stores a symbolic link to the file with the UEFI variables.
         if member.kind == MemberKind::Symlink && path.starts_with(STATE) {
             return Ok(Action::Skip);
         }
@@ -138,7 +138,7 @@ impl Layout {
         }
         let is_top = depth == 1;
         if is_top && path != Path::new(METADATA) && member.kind != MemberKind::Dir {
-            // As a link, the root would be a directory of the host.
+            // If the root were a symbolic link, it could point to a directory of the host.
             return Err("is not a directory");
         }
         let is_plain = matches!(member.kind, MemberKind::Dir | MemberKind::File | MemberKind::HardLink);
@@ -150,7 +150,9 @@ impl Layout {
             MemberKind::File => Action::File(path),
             MemberKind::Fifo => Action::Fifo(path),
             MemberKind::Device => Action::Device(path),
-            MemberKind::Symlink if member.link.is_empty() || member.link.len() > TARGET || member.link.contains(&0) => {
+            MemberKind::Symlink
+                if member.link.is_empty() || member.link.len() > MAX_LINK_TARGET || member.link.contains(&0) =>
+            {
                 return Err("is a link with an invalid target");
             }
             MemberKind::Symlink => Action::Symlink(path),
@@ -171,7 +173,7 @@ impl Layout {
         })
     }
 
-    /// The path in the volume's directory; `None` for what is not kept.
+    /// Returns the path in the volume's directory; `None` for a member that is not restored.
     fn path(&self, inner: &[&[u8]]) -> Option<PathBuf> {
         let inner_path = || inner.iter().map(|part| OsStr::from_bytes(part)).collect::<PathBuf>();
         match (self.subject, inner) {
@@ -194,7 +196,7 @@ impl Layout {
 }
 
 fn parts(path: &[u8]) -> Result<Vec<&[u8]>, &'static str> {
-    if path.len() > PATH {
+    if path.len() > MAX_MEMBER_PATH {
         return Err("has a name that is too long");
     }
     let parts: Vec<_> = path.split(|byte| *byte == b'/').filter(|part| !part.is_empty() && *part != b".").collect();

@@ -1,5 +1,5 @@
-//! By how much the owners of the files in a backup are shifted: LXD and Incus store the map that a container had on disk, and
-//! leave the files as they are.
+//! The ID mappings of the files in a backup. LXD and Incus leave the owners shifted, and store the mapping that the
+//! container had on disk.
 
 use basalt_model::keys::{instance, volume};
 use basalt_port::PortError;
@@ -30,7 +30,7 @@ pub fn of(index: &Index) -> Result<(Ids, Vec<Ids>), PortError> {
     Ok((ids(&container.config, key)?, index.snapshots.iter().map(of_snapshot).collect::<Result<_, _>>()?))
 }
 
-/// One range of ids, in the words of LXD and Incus.
+/// One range of ids, with the field names of LXD and Incus.
 #[derive(Debug, Default, Deserialize)]
 #[serde(default, rename_all = "PascalCase")]
 struct Range {

@@ -1,4 +1,4 @@
-//! The parts of a backup file that is being written, and where they go.
+//! The parts of a backup file that is being written.
 
 use basalt_storage::Point;
 use basalt_storage::image::archive::Archive;
@@ -9,7 +9,6 @@ pub(super) type Out = Archive<Compressor>;
 /// A state of the volume in the file.
 #[derive(Debug, Clone)]
 pub struct Part {
-    /// The state.
     pub point: Point,
     /// Name of the snapshot; empty for the volume itself.
     pub name: String,

@@ -23,12 +23,12 @@ use super::{CONFIG, ENCLOSED, INDEX, MAX_PIECE, WHAT};
 
 /// Largest index: that of an instance with a thousand snapshots has some megabytes.
 const MAX_INDEX: u64 = 8 << 20;
-/// Most small files next to the disk of a virtual machine, and their size together.
-const MAX_SMALL: usize = 1024;
+/// Limits on the number and the total size of the small files next to the disk of a virtual machine.
+const MAX_SMALL_FILES: usize = 1024;
 const MAX_SMALL_BYTES: u64 = 16 << 20;
-/// A stream may unpack to this, and to so many times what has arrived: disks are full of zeros.
+/// A stream may unpack to this size plus `MAX_COMPRESSION_RATIO` times the received bytes: disks are full of zeros.
 const MAX_UNPACKED: u64 = 1 << 40;
-const RATIO: u64 = 1000;
+const MAX_COMPRESSION_RATIO: u64 = 1000;
 
 /// A backup file that is being received. Its index has been read; the rest is still in transit.
 pub struct BackupFile {
@@ -91,14 +91,14 @@ impl BackupFile {
     }
 }
 
-/// A state that begins with the next member.
+/// The state that begins with the next member.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) struct Begun {
+pub(super) struct NextState {
     pub(super) state: State,
     pub(super) form: Form,
 }
 
-/// What a state consists of.
+/// How a state is stored in the file.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Form {
     Files,
@@ -110,7 +110,7 @@ pub(super) enum Form {
 /// A file that was read ahead: its path in the tree of the state, and its content.
 pub(super) type Small = (PathBuf, Vec<u8>);
 
-/// The blocking end.
+/// The blocking side of a `BackupFile`, which parses the archive.
 pub(super) struct Reader {
     pub(super) tar: TarReader<Box<dyn Read + Send>>,
     /// A member whose data were not read yet.
@@ -200,13 +200,13 @@ impl Reader {
     }
 
     /// Reads a small file whole.
-    fn content(&mut self, member: &Member, most: u64) -> Result<Vec<u8>, Error> {
+    fn content(&mut self, member: &Member, max_size: u64) -> Result<Vec<u8>, Error> {
         let name = String::from_utf8_lossy(&member.path);
         if member.kind != MemberKind::File {
             return Err(Error::invalid(WHAT, format!("{name} is not a file")));
         }
-        if member.size > most {
-            return Err(Error::invalid(WHAT, format!("{name} is larger than {most} bytes")));
+        if member.size > max_size {
+            return Err(Error::invalid(WHAT, format!("{name} is larger than {max_size} bytes")));
         }
         let mut content = vec![0; usize::try_from(member.size).unwrap_or(0)];
         let copied = self.tar.data(member, &mut |offset, run| {
@@ -220,19 +220,19 @@ impl Reader {
     }
 
     /// Moves to the beginning of the next state; `None` at the end of the file.
-    pub(super) fn advance(&mut self, layout: &Layout) -> Result<Option<Begun>, Error> {
+    pub(super) fn advance(&mut self, layout: &Layout) -> Result<Option<NextState>, Error> {
         let mut bytes = 0;
         while let Some(member) = self.member()? {
             let (state, form) = match layout.locate(&member.path).map_err(|why| refused(&member, why))? {
                 Place::Other => continue,
                 Place::Disk(state) => (state, Form::Disk(member.size)),
                 Place::Stream(state) => (state, Form::Stream),
-                // The disk must be made before them, and only its own member says how large it is.
+                // Buffer these files: the disk must be created first, and only its own member has its size.
                 Place::Tree(_, inner) if layout.subject == super::Subject::Vm => {
                     let action = layout.action(State::Main, &inner, &member).map_err(|why| refused(&member, why))?;
                     if let Action::File(path) = action {
                         bytes += member.size;
-                        if self.small.len() >= MAX_SMALL || bytes > MAX_SMALL_BYTES {
+                        if self.small.len() >= MAX_SMALL_FILES || bytes > MAX_SMALL_BYTES {
                             return Err(refused(
                                 &member,
                                 "is too large, or one of too many files, to accompany a disk",
@@ -246,7 +246,7 @@ impl Reader {
                 Place::Tree(state, _) => (state, Form::Files),
             };
             self.next = Some(member);
-            return Ok(Some(Begun { state, form }));
+            return Ok(Some(NextState { state, form }));
         }
         Ok(None)
     }
@@ -257,18 +257,18 @@ impl Reader {
     }
 }
 
-/// The path as this product writes it.
+/// Removes a leading `./` from a path.
 fn normal(path: &[u8]) -> &[u8] {
     path.trim_prefix(b"./")
 }
 
-/// The refusal of a member.
+/// Returns the error that refuses a member.
 pub(super) fn refused(member: &Member, why: &str) -> Error {
     let name: String = String::from_utf8_lossy(&member.path).chars().take(200).collect();
     Error::invalid("backup refused", format!("{name:?} {why}"))
 }
 
-/// Ends a stream that unpacks to far more than can be meant.
+/// A reader that fails on a decompression bomb.
 struct Bounded {
     inner: Box<dyn Read + Send>,
     unpacked: u64,
@@ -279,8 +279,9 @@ impl Read for Bounded {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         let got = self.inner.read(buffer)?;
         self.unpacked = self.unpacked.saturating_add(got as u64);
-        let most = self.received.load(Ordering::Relaxed).saturating_mul(RATIO).saturating_add(MAX_UNPACKED);
-        if self.unpacked <= most {
+        let max_size =
+            self.received.load(Ordering::Relaxed).saturating_mul(MAX_COMPRESSION_RATIO).saturating_add(MAX_UNPACKED);
+        if self.unpacked <= max_size {
             Ok(got)
         } else {
             let why = "it unpacks to far more bytes than expected for a file of its size";

@@ -1,4 +1,4 @@
-//! Makes a volume of a backup file.
+//! Restores a volume from a backup file.
 //!
 //! ```text
 //!  file:    index | snapshots/a/... | snapshots/b/... | container/...
@@ -24,16 +24,16 @@ use rustix::io::Errno;
 
 use super::btrfs::Player;
 use super::layout::{Layout, Place, State};
-use super::read::{BackupFile, Begun, Form, Reader, refused};
-use super::{BTRFS, Subject, WHAT, WHOLE};
+use super::read::{BackupFile, Form, NextState, Reader, refused};
+use super::{BTRFS, FULL_FIDELITY, Subject, WHAT};
 
-/// Sizes of disks are rounded up, by less than this.
-const ROUNDED: u64 = 128 << 10;
+/// Pools round the size of a disk up by less than this.
+const MAX_DISK_ROUNDING: u64 = 128 << 10;
 
 /// A snapshot in the file.
 #[derive(Debug, Clone)]
 pub struct Snapshot {
-    /// Its name there.
+    /// Its name in the file.
     pub name: String,
     /// Its id in the new volume.
     pub id: SnapshotId,
@@ -41,27 +41,28 @@ pub struct Snapshot {
     pub ids: Ids,
 }
 
-/// What the index of a backup says of its content.
+/// The content of a backup, according to its index.
 #[derive(Debug, Clone)]
 pub struct Contents {
-    /// What it is a backup of.
+    /// The kind of instance or volume.
     pub subject: Subject,
     /// The snapshots in the file, oldest first.
     pub snapshots: Vec<Snapshot>,
     /// How the owner ids of the volume itself were shifted.
     pub ids: Ids,
-    /// The kind of pool that it was made in: its streams are in the format of that.
+    /// The driver of the original pool, which determines the format of the streams.
     pub backend: String,
-    /// Bytes that a disk may have at most. A larger one is refused before it is written.
+    /// Maximum size of a disk in bytes. A larger one is refused before it is written.
     pub largest_disk: Option<u64>,
 }
 
 impl BackupFile {
-    /// Makes the volume of the rest of the file. `place` names the pool in errors, and `progress` counts the bytes that
-    /// arrive.
+    /// Restores the volume from the rest of the file. `place` names the pool in errors, and `progress` counts the
+    /// received bytes.
     pub async fn restore(
         self,
-        (store, place): (&Store, &str),
+        store: &Store,
+        place: &str,
         to: &NewVolume,
         contents: &Contents,
         progress: &Progress,
@@ -94,9 +95,9 @@ async fn states(build: &mut dyn Build, mut reader: Reader, job: Arc<Job>, conten
     let mut is_first = true;
     loop {
         let (begun, next) = step(&job, move |job| Ok((reader.advance(&job.layout)?, reader))).await?;
-        let Begun { state, form } = begun.ok_or_else(|| Error::invalid(WHAT, "ends without the volume itself"))?;
+        let NextState { state, form } = begun.ok_or_else(|| Error::invalid(WHAT, "ends without the volume itself"))?;
         if let (Form::Disk(found), Some(most)) = (form, contents.largest_disk)
-            && found > most.saturating_add(ROUNDED)
+            && found > most.saturating_add(MAX_DISK_ROUNDING)
         {
             return Err(Error::invalid("size", format!("must be at least {found} bytes, the size of the disk")));
         }
@@ -137,7 +138,7 @@ async fn step<T: Send + 'static>(
     spawn_blocking("unpack backup", move || work(&job)).await?
 }
 
-/// What the blocking part has to know.
+/// Parameters of the blocking part of a restore.
 struct Job {
     layout: Layout,
     contents: Contents,
@@ -154,7 +155,7 @@ impl Job {
         }
     }
 
-    /// Fills a new state with what comes next.
+    /// Fills a new state from the next members of the archive.
     fn fill(
         &self,
         state: State,
@@ -182,7 +183,7 @@ impl Job {
 
     fn files(&self, state: State, tree: &Tree, reader: &mut Reader) -> Result<(), Error> {
         let ids = self.ids(state);
-        let mut unpacker = Unpacker::new(tree, (WHAT, &self.place), WHOLE);
+        let mut unpacker = Unpacker::new(tree, WHAT, &self.place, FULL_FIDELITY);
         if self.progress.is_move() {
             unpacker.mark_as_move();
         }
@@ -196,9 +197,10 @@ impl Job {
                 }
             };
             let action = action.map_err(|why| refused(&member, why))?;
-            (member.uid, member.gid) = (ids.user(member.uid), ids.group(member.gid));
+            member.uid = ids.user(member.uid);
+            member.gid = ids.group(member.gid);
             if let Action::HardLink { existing, .. } = &action
-                && unpacker.has_left_out()
+                && unpacker.has_skipped_devices()
                 && !tree.exists(existing).unwrap_or(false)
             {
                 continue;
@@ -210,10 +212,10 @@ impl Job {
                 unpacker.leave(path)?;
             }
             let mut data = Data { reader: &mut reader.tar, member: &member };
-            unpacker.take(&action, &member, &mut data).map_err(at_fault)?;
+            unpacker.take(&action, &member, &mut data).map_err(blame_invalid_input)?;
         }
         self.progress.note_flattened(unpacker.flattened());
-        unpacker.finish().map_err(at_fault)
+        unpacker.finish().map_err(blame_invalid_input)
     }
 
     fn disk(&self, disk: &Path, reader: &mut Reader) -> Result<(), Error> {
@@ -245,7 +247,7 @@ impl Job {
             }
             tree.replace(path, content, 0o644)
         };
-        make().map_err(|error| at_fault(Error::io(&self.place, format!("unpack {}", path.display()), error)))
+        make().map_err(|error| blame_invalid_input(Error::io(&self.place, format!("unpack {}", path.display()), error)))
     }
 
     fn stream(
@@ -270,27 +272,26 @@ impl Job {
         }
         let Some(member) = reader.member()? else { return Err(Error::invalid(WHAT, "ends too early")) };
         let mut data = reader.tar.stream(&member).map_err(|error| broken(WHAT, &error))?;
-        let before = before.map(Tree::open).transpose().map_err(|error| self.unplayed(error))?;
-        let whose = (self.layout.subject, self.ids(state));
-        let mut player = Player::new((tree, before), whose, attached, &mut reader.limits);
+        let before = before.map(Tree::open).transpose().map_err(|error| self.stream_error(error))?;
+        let mut player = Player::new(tree, before, self.layout.subject, self.ids(state), attached, &mut reader.limits);
         let played = player.play(&mut data, reader.played).and_then(|played| {
             player.finish(state == State::Main)?;
             Ok(played)
         });
-        reader.played = Some(played.map_err(|error| self.unplayed(error))?);
+        reader.played = Some(played.map_err(|error| self.stream_error(error))?);
         Ok(())
     }
 
-    fn unplayed(&self, error: io::Error) -> Error {
-        at_fault(match error.raw_os_error() {
+    fn stream_error(&self, error: io::Error) -> Error {
+        blame_invalid_input(match error.raw_os_error() {
             Some(_) => Error::io(&self.place, "follow the stream of a backup", error),
             None => Error::invalid("backup refused", error.to_string()),
         })
     }
 }
 
-/// What only a wrong file can cause is the file's fault, not that of this host.
-fn at_fault(error: Error) -> Error {
+/// Reports an I/O error that only an invalid file can cause as invalid input, not as a failure of this host.
+fn blame_invalid_input(error: Error) -> Error {
     let wrong = [
         Errno::EXIST,
         Errno::INVAL,

@@ -1,7 +1,7 @@
-//! An instance in a pool on Btrfs, as streams of its file system: each state holds only what it changes in the one before.
+//! Exports an instance in a Btrfs pool as native streams, each incremental to the previous state.
 //!
-//! A file in an archive begins with its length. So that nothing has to be kept beside the volume, each stream is made twice,
-//! the first time only to measure it.
+//! A tar member begins with its length. To avoid a temporary file, each stream is generated twice, the first time only
+//! to measure it.
 
 use std::io::{self, Read};
 use std::sync::atomic::Ordering;
@@ -17,10 +17,10 @@ use basalt_storage::{Error, Native, Point, Progress, Store};
 use super::part::Out;
 use super::{BTRFS, CONFIG, Part};
 
-/// Bytes between the pool and the archive.
-const BUFFER: usize = 1 << 20;
-/// Bytes of a file in one command, as the kernel writes them.
-const PIECE: usize = 48 << 10;
+/// Size of the buffer between the pool and the archive, in bytes.
+const BUFFER_SIZE: usize = 1 << 20;
+/// Bytes of file data per write command, as in the kernel's streams.
+const WRITE_COMMAND_SIZE: usize = 48 << 10;
 
 /// The streams of a volume that can be exported as such.
 #[derive(Debug, Clone)]
@@ -32,6 +32,15 @@ pub struct Streams {
 /// A state, with its incremental base if there is one.
 type State = (VolumeId, Option<SnapshotId>, SnapshotId);
 
+/// Identifies one part of an export.
+pub(super) struct PartSource<'a> {
+    pub(super) store: &'a Store,
+    pub(super) volume: VolumeId,
+    pub(super) parts: &'a [Part],
+    /// Index into `parts`. The part before it is the base of its stream.
+    pub(super) number: usize,
+}
+
 impl Streams {
     /// Measures the streams of an instance. `None` if its pool has none that other servers can read.
     pub async fn measure(store: &Store, volume: VolumeId, parts: &[Part]) -> Result<Option<Self>, Error> {
@@ -40,21 +49,22 @@ impl Streams {
         let mut base = None;
         for part in parts {
             let Point::Snapshot(point) = part.point else { return Ok(None) };
-            let Some(length) = read(native, (volume, base, point), measured).await? else { return Ok(None) };
+            let Some(length) = read(native, (volume, base, point), stream_length).await? else { return Ok(None) };
             lengths.push(length);
             base = Some(point);
         }
         Ok(Some(Streams { lengths }))
     }
 
-    /// Adds the stream of part `number` to the archive. The copy of the configuration is a file in the volume.
+    /// Adds the stream of one part to the archive. The copy of the configuration is a file in the volume.
     pub(super) async fn write(
         &self,
-        (store, volume): (&Store, VolumeId),
-        (parts, number): (&[Part], usize),
-        (entry, mut archive): (Entry, Out),
+        source: PartSource<'_>,
+        entry: Entry,
+        mut archive: Out,
         progress: &Progress,
     ) -> Result<Out, Error> {
+        let PartSource { store, volume, parts, number } = source;
         let point = |number: usize| match parts.get(number).map(|part| part.point) {
             Some(Point::Snapshot(point)) => Some(point),
             Some(Point::Now) | None => None,
@@ -87,8 +97,8 @@ fn native(store: &Store) -> Option<&dyn Native> {
     store.native.as_deref().filter(|native| native.format() == BTRFS)
 }
 
-/// Length of a stream; `None` if another one follows it, for a subvolume that a guest has made.
-fn measured(mut feed: Feed) -> io::Result<Option<u64>> {
+/// Returns the length of a stream; `None` if a second stream follows, for a subvolume that the guest has created.
+fn stream_length(mut feed: Feed) -> io::Result<Option<u64>> {
     let mut stream = Stream::new(&mut feed);
     stream.begin()?;
     while stream.next_command()?.kind != Kind::End {}
@@ -102,7 +112,7 @@ fn config_commands(content: &[u8]) -> Vec<u8> {
     // `btrfs receive` insists on an inode number, and ignores it.
     let mut commands = encode(Kind::File, &[path, (Attribute::Inode, &[0; 8])]);
     let mut at = 0u64;
-    for piece in content.chunks(PIECE) {
+    for piece in content.chunks(WRITE_COMMAND_SIZE) {
         let offset = at.to_le_bytes();
         commands.extend(encode(Kind::Write, &[path, (Attribute::Offset, &offset), (Attribute::Data, piece)]));
         at += piece.len() as u64;
@@ -117,11 +127,11 @@ async fn read<T: Send + 'static>(
     (volume, base, point): State,
     work: impl FnOnce(Feed) -> io::Result<T> + Send + 'static,
 ) -> Result<T, Error> {
-    let (mut to, mut from) = tokio::io::duplex(BUFFER);
+    let (mut to, mut from) = tokio::io::duplex(BUFFER_SIZE);
     let (chunks, feed) = feed::feed();
     let broken = async move {
-        let sent = native.send(volume, (base, point), &mut to, &Progress::new()).await;
-        // Now the reader finds the end.
+        let sent = native.send(volume, base, point, &mut to, &Progress::new()).await;
+        // Closing the pipe signals the end of the stream to the reader.
         drop(to);
         match sent {
             Err(error) => error,
@@ -129,7 +139,7 @@ async fn read<T: Send + 'static>(
         }
     };
     tokio::select! {
-        // The reader fails too when a stream breaks off, but only the sender knows why.
+        // The reader also fails when a stream breaks off, but only the sender's error has the cause.
         biased;
         error = broken => Err(error),
         done = spawn_blocking("read stream", move || work(feed)) => {

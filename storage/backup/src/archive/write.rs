@@ -22,21 +22,21 @@ use futures_util::stream::{self, BoxStream, StreamExt};
 use tokio::sync::mpsc;
 
 use super::part::{Out, Part};
-use super::{CONFIG, ENCLOSED, INDEX, MAX_PIECE, Streams, Subject, WHOLE};
+use super::{CONFIG, ENCLOSED, FULL_FIDELITY, INDEX, MAX_PIECE, Streams, Subject};
 
-/// Chunks that wait for the receiver.
-const DEPTH: usize = 8;
-/// A receiver that takes nothing for so long is gone. Until then, the volume can neither be restored nor deleted.
+/// Number of chunks that are buffered for the receiver.
+const QUEUE_DEPTH: usize = 8;
+/// A receiver that reads nothing for this long is considered gone. Until then, the volume cannot be restored or
+/// deleted.
 const TIMEOUT: Duration = Duration::from_secs(120);
-/// Nobody can make a larger one. That of the hardware is much smaller.
+/// Size limit of `metadata.yaml`, as enforced elsewhere. A VM's hardware record is much smaller.
 const MAX_METADATA: u64 = 4 << 20;
 
 /// A backup file to be written.
 #[derive(Debug, Clone)]
 pub struct Export {
-    /// The volume.
     pub volume: VolumeId,
-    /// What it is.
+    /// The kind of instance or volume.
     pub subject: Subject,
     /// `backup/index.yaml`.
     pub index: Vec<u8>,
@@ -51,8 +51,8 @@ pub struct Export {
 }
 
 impl Export {
-    /// Writes the file to `out`, chunk by chunk. Nobody may change the volume meanwhile, apart from what is written to its
-    /// present state if that is no part of the file. `progress` counts bytes of its files.
+    /// Writes the file to `out`, chunk by chunk. The volume must not change meanwhile, except for writes to its current
+    /// state if that is not part of the file. `progress` counts the bytes of its files.
     pub async fn write(self, store: &Store, out: mpsc::Sender<Bytes>, progress: &Progress) -> Result<(), Error> {
         self.write_enclosing(store, out, progress, stream::empty().boxed()).await
     }
@@ -66,9 +66,9 @@ impl Export {
         progress: &Progress,
         enclosed: BoxStream<'static, io::Result<(usize, Bytes)>>,
     ) -> Result<(), Error> {
-        let (chunks, made) = mpsc::channel(DEPTH);
+        let (chunks, produced) = mpsc::channel(QUEUE_DEPTH);
         let write = self.parts(store, chunks, progress, enclosed);
-        let (written, passed) = tokio::join!(write, pass(made, out));
+        let (written, passed) = tokio::join!(write, forward_chunks(produced, out));
         // Without a receiver, writing fails as well: report the cause.
         passed.map_err(|error| Error::io("backup", "send file", error))?;
         written
@@ -106,8 +106,8 @@ impl Export {
             if let Some(streams) = &self.streams {
                 let path = format!("{}.bin", self.subject.top(&part.name)).into();
                 let entry = Entry { mode: 0o600, modified, ..Entry::new(path, Kind::File) };
-                archive =
-                    streams.write((store, self.volume), (&self.parts, number), (entry, archive), progress).await?;
+                let source = super::streams::PartSource { store, volume: self.volume, parts: &self.parts, number };
+                archive = streams.write(source, entry, archive, progress).await?;
                 continue;
             }
             let view = store.snapshots.view(self.volume, part.point).await?;
@@ -120,9 +120,9 @@ impl Export {
     }
 }
 
-/// Passes the chunks on. Ends with an error when the receiver is gone.
-async fn pass(mut made: mpsc::Receiver<Bytes>, out: mpsc::Sender<Bytes>) -> io::Result<()> {
-    while let Some(chunk) = made.recv().await {
+/// Forwards the chunks to the receiver. Fails if the receiver is gone.
+async fn forward_chunks(mut produced: mpsc::Receiver<Bytes>, out: mpsc::Sender<Bytes>) -> io::Result<()> {
+    while let Some(chunk) = produced.recv().await {
         match tokio::time::timeout(TIMEOUT, out.send(chunk)).await {
             Ok(Ok(())) => {}
             Ok(Err(_)) => return Err(io::ErrorKind::BrokenPipe.into()),
@@ -132,13 +132,13 @@ async fn pass(mut made: mpsc::Receiver<Bytes>, out: mpsc::Sender<Bytes>) -> io::
     Ok(())
 }
 
-/// Writes a small file of ours.
+/// Adds a small file from memory to the archive.
 fn put(archive: &mut Out, path: &str, mode: u32, modified: (i64, u32), content: &[u8]) -> io::Result<()> {
     let entry = Entry { mode, modified, ..Entry::new(path.into(), Kind::File) };
     archive.file(&entry, &dense(content.len() as u64), &mut |out| out.write_all(content))
 }
 
-/// One part, for the blocking thread.
+/// Writes one part on a blocking thread.
 struct State {
     subject: Subject,
     modified: (i64, u32),
@@ -152,9 +152,9 @@ impl State {
         let top = self.subject.top(&self.part.name);
         let ids = Unshift::of(view.shifted());
         if self.subject != Subject::Volume {
-            self.surroundings(&volume, &top, &mut archive)?;
+            self.write_metadata(&volume, &top, &mut archive)?;
         }
-        let mut packer = Packer::new(&mut archive, &self.progress, WHOLE, ids);
+        let mut packer = Packer::new(&mut archive, &self.progress, FULL_FIDELITY, ids);
         match disk::image(view)? {
             None if self.subject == Subject::Volume => packer.tree(&volume, ROOTFS, &top)?,
             None => packer.tree(&volume, ROOTFS, &format!("{top}/{ROOTFS}"))?,
@@ -171,8 +171,8 @@ impl State {
         Ok(archive)
     }
 
-    /// What an instance has besides its root.
-    fn surroundings(&self, volume: &Tree, top: &str, archive: &mut Out) -> io::Result<()> {
+    /// Writes the files of an instance other than its root: configuration, metadata, firmware state and templates.
+    fn write_metadata(&self, volume: &Tree, top: &str, archive: &mut Out) -> io::Result<()> {
         let directory =
             Entry { mode: 0o100, modified: self.modified, ..Entry::new(format!("{top}/").into(), Kind::Dir) };
         archive.bare(&directory)?;

@@ -1,5 +1,5 @@
-//! Reads from the targets when the last good backup of each volume was made. Only a target knows which are damaged.
-//! The result also goes into the state, from which all members derive their verdicts.
+//! Reads from the targets when the last good backup of each volume was made: only a target knows which backups are
+//! damaged. The result is also recorded in the cluster state, where all members can read it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -17,29 +17,29 @@ use crate::repository::Repository;
 use crate::targets::BackupTargets;
 
 /// Time after which a series is read again: restores and other clusters find damage without a trial.
-const PERIOD: Duration = Duration::from_secs(3600);
-/// The same if it could not be read, and the longest time between two checks.
-const RETRY: Duration = Duration::from_secs(60);
+const RECHECK_INTERVAL: Duration = Duration::from_secs(3600);
+/// Time after which a series that could not be read is retried, and the longest time between two checks.
+const RETRY_INTERVAL: Duration = Duration::from_secs(60);
 /// Shortest time between two checks.
-const PAUSE: Duration = Duration::from_secs(1);
+const MIN_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// A volume, and its target.
 pub(super) type Key = (VolumeId, BackupTargetName);
 
-/// Each series as it was when its target was asked, and when to ask again.
-type Asked = BTreeMap<Key, (Series, Instant)>;
+/// Each series as it was when its target was last read, and when to read it again.
+type CheckedSeries = BTreeMap<Key, (Series, Instant)>;
 
 impl BackupMetrics {
     /// Keeps the times of the last good backups current, until shutdown.
     pub async fn follow_targets(self, targets: Arc<BackupTargets>, shutdown: Shutdown) {
         let follow = async {
-            let mut asked = Asked::new();
+            let mut checked = CheckedSeries::new();
             loop {
                 let view = targets.cluster.view();
-                self.ask_due(&targets, &view, &mut asked).await;
-                tokio::time::sleep(PAUSE).await;
-                // Without a change, some may have fallen due.
-                let _ = tokio::time::timeout(RETRY, targets.cluster.changed_since(view.version)).await;
+                self.check_due_series(&targets, &view, &mut checked).await;
+                tokio::time::sleep(MIN_CHECK_INTERVAL).await;
+                // Series can fall due without a state change.
+                let _ = tokio::time::timeout(RETRY_INTERVAL, targets.cluster.changed_since(view.version)).await;
             }
         };
         tokio::select! {
@@ -48,14 +48,14 @@ impl BackupMetrics {
         }
     }
 
-    async fn ask_due(&self, targets: &BackupTargets, view: &ClusterState, asked: &mut Asked) {
+    async fn check_due_series(&self, targets: &BackupTargets, view: &ClusterState, checked: &mut CheckedSeries) {
         let me = targets.cluster.standing().me;
         let is_own = |key: &Key| view.series.contains_key(key) && view.volume_owner(key.0) == Some(me);
-        asked.retain(|key, _| is_own(key));
+        checked.retain(|key, _| is_own(key));
         self.last_good().retain(|key, _| is_own(key));
         let mut due: BTreeMap<&BackupTargetName, Vec<(&Key, &Series)>> = BTreeMap::new();
         for (key, series) in view.series.iter() {
-            let is_known = asked.get(key).is_some_and(|(seen, until)| seen == series && Instant::now() < *until);
+            let is_known = checked.get(key).is_some_and(|(seen, until)| seen == series && Instant::now() < *until);
             if !is_known && series.current.is_none() && series.newest != Timestamp::NEVER && is_own(key) {
                 due.entry(&key.1).or_default().push((key, series));
             }
@@ -69,15 +69,15 @@ impl BackupMetrics {
             for (key, series) in all {
                 let found = if read.contains(&key.0) { self.last_good().get(key).copied() } else { None };
                 let mut seen = series.clone();
-                let mut pause = if found.is_some() { PERIOD } else { RETRY };
+                let mut pause = if found.is_some() { RECHECK_INTERVAL } else { RETRY_INTERVAL };
                 if found.is_some() && found != series.contents {
                     if targets.record_contents(key, found).await {
                         seen.contents = found;
                     } else if view.feature_level >= LEVEL_11 {
-                        pause = RETRY;
+                        pause = RETRY_INTERVAL;
                     }
                 }
-                asked.insert(key.clone(), (seen, Instant::now() + pause));
+                checked.insert(key.clone(), (seen, Instant::now() + pause));
             }
             self.notify(&targets.cluster.view(), me);
         }

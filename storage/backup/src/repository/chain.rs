@@ -1,12 +1,12 @@
-//! Which backup builds on which, and which are kept. Pure. Periods are those of the calendar, in UTC.
+//! Chooses the base of each backup, and the backups to retain. Pure. Periods are calendar periods in UTC.
 //!
 //! ```text
-//!  month   1st ------------------------------------- whole
+//!  month   1st ------------------------------------- full
 //!  week     |<--- Mon --------- Mon
 //!  day      |      |<-- Tue      |<-- Tue   Wed -->| (that of its Monday)
 //!  other           |<- 10:00, 11:00
 //! ```
-//! Retention keeps the first backup of each period, and so just what others build on.
+//! Retention keeps the first backup of each period, which is the one that others are based on.
 
 use std::collections::BTreeSet;
 
@@ -42,7 +42,7 @@ fn month(at: Timestamp) -> u64 {
     date.map_or(0, |date| u64::from(date.year().unsigned_abs()) * 12 + u64::from(u8::from(date.month())))
 }
 
-/// The backups that one made at this time can build on, the best first. Without any, it has to be whole.
+/// Returns the possible bases for a backup made at this time, best first. Without any, it must be a full backup.
 pub(super) fn bases<'a>(all: &'a [Saved], damaged: &BTreeSet<Guid>, at: Timestamp) -> Vec<&'a Saved> {
     let newest_full = all.iter().rposition(|saved| saved.base.is_none() && saved.at < at);
     let all = &all[newest_full.unwrap_or(all.len())..];
@@ -51,7 +51,7 @@ pub(super) fn bases<'a>(all: &'a [Saved], damaged: &BTreeSet<Guid>, at: Timestam
         return Vec::new();
     }
     let first = |same: &dyn Fn(Timestamp) -> bool| all.iter().find(|saved| same(saved.at) && saved.at < at);
-    // Each month begins again, even in the middle of a week.
+    // Each month starts a new chain, even in the middle of a week.
     let this_month = |other: Timestamp| month(other) == month(at);
     let mut bases = vec![
         first(&|other| day(other) == day(at)),
@@ -62,7 +62,7 @@ pub(super) fn bases<'a>(all: &'a [Saved], damaged: &BTreeSet<Guid>, at: Timestam
     bases.into_iter().flatten().collect()
 }
 
-/// The backups that make up one, the whole one first.
+/// Returns a backup and all its bases, the full backup first.
 pub(super) fn chain(all: &[Saved], guid: Guid) -> Result<Vec<Saved>, Error> {
     let mut chain: Vec<Saved> = Vec::new();
     let mut next = Some(guid);

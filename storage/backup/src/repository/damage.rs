@@ -15,7 +15,7 @@ fn directory(series: VolumeId) -> String {
     format!("damaged/{series}")
 }
 
-/// The backup that cannot be restored without this object. No restore needs a description.
+/// Returns the backup that cannot be restored without this object. `None` for a description, which no restore needs.
 pub(super) fn needed_by(object: &str) -> Option<(VolumeId, Guid)> {
     match object.split('/').collect::<Vec<_>>()[..] {
         [DATA, series, guid, part] if part.starts_with(CHANGES) => Some((series.parse().ok()?, guid.parse().ok()?)),
@@ -33,7 +33,8 @@ impl Repository {
         Ok(all.iter().map(|saved| saved.guid).filter(|guid| !is_good(*guid)).collect())
     }
 
-    /// A failure is only logged: the caller reports the damage itself, and the repository may be read-only.
+    /// Marks a backup as damaged. A failure is only logged: the caller reports the damage, and the repository may be
+    /// read-only.
     pub(super) async fn mark_damaged(&self, series: VolumeId, guid: Guid) {
         let name = format!("{}/{guid}", directory(series));
         let marked = async { self.store.put(&name, self.key.seal(&name, Vec::new()).await?).await };

@@ -9,12 +9,12 @@ use bytes::Bytes;
 use futures_util::{Stream, stream};
 use tokio::sync::Mutex;
 
-use super::parts::{self, PART};
+use super::parts::{self, PART_SIZE};
 use super::save::CHANGES;
 use super::{Repository, chain, manifest};
 use crate::store::WHAT;
 
-const BUFFER: usize = 1 << 20;
+const BUFFER_SIZE: usize = 1 << 20;
 
 /// The files of one volume in a backup.
 #[derive(Debug)]
@@ -43,7 +43,7 @@ impl Repository {
             }
             if manifest.changes.count > 0 {
                 let name = format!("{}/{CHANGES}", manifest::data(series, saved.guid));
-                let (near, mut far) = tokio::io::duplex(BUFFER);
+                let (near, mut far) = tokio::io::duplex(BUFFER_SIZE);
                 let applied = async move { catalog.apply(WHAT, &mut far).await };
                 let (loaded, applied) = tokio::join!(self.load(&name, manifest.changes, near), applied);
                 loaded?;
@@ -61,7 +61,7 @@ impl SavedFiles {
         stream::try_unfold((self, file, 0), |(files, file, at)| async move {
             let bytes: Bytes = match file.segment(at) {
                 None => return Ok(None),
-                Some(Segment::Hole { length }) => vec![0; length.min(BUFFER as u64) as usize].into(),
+                Some(Segment::Hole { length }) => vec![0; length.min(BUFFER_SIZE as u64) as usize].into(),
                 Some(Segment::Data { stream, offset, length }) => files.data(stream, offset, length).await?,
             };
             let next = at + bytes.len() as u64;
@@ -72,8 +72,8 @@ impl SavedFiles {
     /// Returns up to `length` bytes of a stream, and at least one.
     async fn data(&self, stream: usize, offset: u64, length: u64) -> Result<Bytes, Error> {
         let Changes { name, cached } = &self.streams[stream];
-        let number = offset / PART as u64;
-        let start = (offset % PART as u64) as usize;
+        let number = offset / PART_SIZE as u64;
+        let start = (offset % PART_SIZE as u64) as usize;
         let mut cached = cached.lock().await;
         let part: Bytes = match &*cached {
             Some((held, part)) if *held == number => part.clone(),

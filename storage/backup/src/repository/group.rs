@@ -21,7 +21,8 @@ pub fn volume_series(root: VolumeId, volume: VolumeId) -> VolumeId {
     VolumeId(Uuid::new_v8(Uuid::from_u64_pair(fold(root), fold(volume)).into_bytes()))
 }
 
-/// Whether a series is part of the backups of an instance. No instance or volume has an id of this version.
+/// Whether a series is that of a storage volume within an instance's backups. No instance or volume id has this UUID
+/// version.
 pub fn is_volume_series(series: VolumeId) -> bool {
     series.0.get_version_num() == 8
 }
@@ -97,12 +98,12 @@ impl Repository {
         Ok(damaged)
     }
 
-    /// Removes orphans and incomplete data from the selected series of storage volumes. `is_over` must exclude a backup that
-    /// is still being made.
+    /// Removes orphans and incomplete data from the selected series of storage volumes. `is_finished` must exclude any
+    /// backup that is still being made.
     pub async fn remove_orphans(
         &self,
         is_selected: impl Fn(VolumeId) -> bool,
-        is_over: impl Fn(Guid) -> bool + Copy,
+        is_finished: impl Fn(Guid) -> bool + Copy,
     ) -> Result<(), Error> {
         let mut known: BTreeSet<VolumeId> = self.series().await?.into_iter().collect();
         let with_data = self.store.list(manifest::DATA).await?;
@@ -120,13 +121,13 @@ impl Repository {
             let mut bases = BTreeSet::new();
             for saved in self.saved(series).await?.into_iter().rev() {
                 let is_named = manifests.iter().any(|name| name.contains(&saved.guid.to_string()));
-                if is_named || bases.contains(&saved.guid) || !is_over(saved.guid) {
+                if is_named || bases.contains(&saved.guid) || !is_finished(saved.guid) {
                     bases.extend(saved.base);
                 } else {
                     self.discard(series, &saved).await?;
                 }
             }
-            self.sweep(series, is_over).await?;
+            self.sweep(series, is_finished).await?;
         }
         Ok(())
     }

@@ -1,10 +1,10 @@
 //! The key of a backup target, and objects that are sealed with it.
 //!
 //! ```text
-//! object  "basalt-vault" | version u16 | salt (32) | ChaCha20-Poly1305 of what zstd has made of the content | tag (16)
+//! object  "basalt-vault" | version u16 | salt (32) | ChaCha20-Poly1305 of the zstd-compressed content | tag (16)
 //! ```
-//! Each object has a key of its own, derived (HKDF-SHA256) from that of the operator and the salt, so no nonce is used
-//! twice. The name is authenticated with the content: no object can take the place of another one.
+//! Each object has its own key, derived (HKDF-SHA256) from the operator's key and the salt, so no nonce is used twice.
+//! The name is authenticated with the content, so objects cannot be swapped.
 
 use std::fmt::{self, Debug};
 use std::io::Cursor;
@@ -18,17 +18,17 @@ use ring::error::Unspecified;
 use ring::hkdf::{HKDF_SHA256, Salt};
 use ring::rand::{SecureRandom, SystemRandom};
 
-use super::parts::PART;
+use super::parts::PART_SIZE;
 use super::{HEAD, OTHER_KEY};
 use crate::store::WHAT;
 
 const MAGIC: &[u8; 12] = b"basalt-vault";
 /// Raised when earlier versions can no longer read the objects.
 const VERSION: u16 = 1;
-const SALT: usize = 32;
-const HEADER: usize = MAGIC.len() + 2 + SALT;
-/// Of zstd: little effort, as the content has to keep up with a disk.
-const LEVEL: i32 = 1;
+const SALT_SIZE: usize = 32;
+const HEADER_SIZE: usize = MAGIC.len() + 2 + SALT_SIZE;
+/// The zstd level is low, because compression has to keep up with a disk.
+const COMPRESSION_LEVEL: i32 = 1;
 
 /// The operator's key. Clones are the same key.
 #[derive(Clone)]
@@ -41,10 +41,7 @@ impl Debug for Key {
 }
 
 impl Key {
-    /// Reads a key from the text of its file: 64 hexadecimal digits.
-    ///
-    /// # Errors
-    /// It is something else. The error does not repeat it.
+    /// Parses the text of a key file: 64 hexadecimal digits. The error never quotes the text.
     pub fn parse(text: &str) -> Result<Self, Error> {
         let text = text.trim();
         let mut key = [0; 32];
@@ -60,29 +57,30 @@ impl Key {
 
     /// Compresses and encrypts the content of an object.
     pub(super) async fn seal(&self, name: &str, content: Vec<u8>) -> Result<Bytes, Error> {
-        if content.len() > PART {
+        if content.len() > PART_SIZE {
             return Err(Error::invalid(WHAT, format!("{name} would be too large to read back")));
         }
         let key = self.clone();
         let name = name.to_owned();
-        let sealed = spawn_blocking("encrypt backup", move || key.seal_now(&name, &content)).await?;
+        let sealed = spawn_blocking("encrypt backup", move || key.seal_blocking(&name, &content)).await?;
         sealed.map(Bytes::from).ok_or_else(|| Error::invalid(WHAT, "cannot be encrypted"))
     }
 
-    fn seal_now(&self, name: &str, content: &[u8]) -> Option<Vec<u8>> {
+    fn seal_blocking(&self, name: &str, content: &[u8]) -> Option<Vec<u8>> {
         let compressed = zstd::zstd_safe::compress_bound(content.len());
-        let mut object = Vec::with_capacity(HEADER + compressed + CHACHA20_POLY1305.tag_len());
+        let mut object = Vec::with_capacity(HEADER_SIZE + compressed + CHACHA20_POLY1305.tag_len());
         object.extend_from_slice(MAGIC);
         object.extend_from_slice(&VERSION.to_le_bytes());
-        let mut salt = [0; SALT];
+        let mut salt = [0; SALT_SIZE];
         SystemRandom::new().fill(&mut salt).ok()?;
         object.extend_from_slice(&salt);
         let aad = Aad::from([&object[..], name.as_bytes()].concat());
         let mut end = Cursor::new(object);
-        end.set_position(HEADER as u64);
-        zstd::bulk::Compressor::new(LEVEL).ok()?.compress_to_buffer(content, &mut end).ok()?;
+        end.set_position(HEADER_SIZE as u64);
+        zstd::bulk::Compressor::new(COMPRESSION_LEVEL).ok()?.compress_to_buffer(content, &mut end).ok()?;
         let mut object = end.into_inner();
-        let tag = self.derive(&salt).ok()?.seal_in_place_separate_tag(once(), aad, &mut object[HEADER..]).ok()?;
+        let tag =
+            self.derive(&salt).ok()?.seal_in_place_separate_tag(zero_nonce(), aad, &mut object[HEADER_SIZE..]).ok()?;
         object.extend_from_slice(tag.as_ref());
         Some(object)
     }
@@ -91,13 +89,14 @@ impl Key {
     pub(super) async fn open(&self, name: &str, object: Bytes) -> Result<Vec<u8>, Error> {
         let key = self.clone();
         let name = name.to_owned();
-        spawn_blocking("decrypt backup", move || key.open_now(&name, object)).await?
+        spawn_blocking("decrypt backup", move || key.open_blocking(&name, object)).await?
     }
 
-    fn open_now(&self, name: &str, object: impl Into<Vec<u8>>) -> Result<Vec<u8>, Error> {
+    fn open_blocking(&self, name: &str, object: impl Into<Vec<u8>>) -> Result<Vec<u8>, Error> {
         let mut object = object.into();
         let wrong = |why: &str| Error::invalid(WHAT, format!("{name} {why}"));
-        let (head, body) = object.split_at_mut_checked(HEADER).ok_or_else(|| wrong("is damaged: it is too short"))?;
+        let (head, body) =
+            object.split_at_mut_checked(HEADER_SIZE).ok_or_else(|| wrong("is damaged: it is too short"))?;
         let (magic, rest) = head.split_at(MAGIC.len());
         let (version, salt) = rest.split_at(2);
         if magic != MAGIC {
@@ -107,12 +106,13 @@ impl Key {
             return Err(wrong("was written by a newer release"));
         }
         let aad = Aad::from([&*head, name.as_bytes()].concat());
-        let opened = self.derive(salt).and_then(|key| key.open_in_place(once(), aad, body).map(|plain| plain.len()));
+        let opened =
+            self.derive(salt).and_then(|key| key.open_in_place(zero_nonce(), aad, body).map(|plain| plain.len()));
         let length = opened.map_err(|Unspecified| match name {
             HEAD => wrong(OTHER_KEY),
             _ => wrong("is damaged, or was made with another key"),
         })?;
-        zstd::bulk::decompress(&body[..length], PART).map_err(|_| wrong("is damaged: it cannot be unpacked"))
+        zstd::bulk::decompress(&body[..length], PART_SIZE).map_err(|_| wrong("is damaged: it cannot be unpacked"))
     }
 
     fn derive(&self, salt: &[u8]) -> Result<LessSafeKey, Unspecified> {
@@ -122,8 +122,8 @@ impl Key {
     }
 }
 
-/// Each key seals one object.
-fn once() -> Nonce {
+/// Returns the constant nonce. That is safe because each derived key seals only one object.
+fn zero_nonce() -> Nonce {
     Nonce::assume_unique_for_key([0; 12])
 }
 
@@ -147,24 +147,24 @@ mod tests {
     #[test]
     fn only_the_same_object_opens() {
         let (key, other) = (key("a"), key("b"));
-        let object = key.seal_now("x", b"hello").unwrap();
-        assert_eq!(key.open_now("x", &object[..]).unwrap(), b"hello");
-        assert_ne!(object, key.seal_now("x", b"hello").unwrap(), "nobody sees what is the same");
-        assert!(other.open_now("x", &object[..]).is_err() && key.open_now("y", &object[..]).is_err());
+        let object = key.seal_blocking("x", b"hello").unwrap();
+        assert_eq!(key.open_blocking("x", &object[..]).unwrap(), b"hello");
+        assert_ne!(object, key.seal_blocking("x", b"hello").unwrap(), "nobody sees what is the same");
+        assert!(other.open_blocking("x", &object[..]).is_err() && key.open_blocking("y", &object[..]).is_err());
         for at in 0..object.len() {
-            assert!(key.open_now("x", &object[..at]).is_err(), "cut at {at}");
+            assert!(key.open_blocking("x", &object[..at]).is_err(), "cut at {at}");
             let mut altered = object.clone();
             altered[at] ^= 1;
-            assert!(key.open_now("x", altered).is_err(), "altered at {at}");
+            assert!(key.open_blocking("x", altered).is_err(), "altered at {at}");
         }
     }
 
     #[test]
     fn an_object_cannot_unpack_to_more_than_a_part() {
         let key = key("a");
-        let object = key.seal_now("x", &vec![0; PART + 1]).unwrap();
-        assert!(key.open_now("x", &object[..]).is_err());
-        let object = key.seal_now("x", &vec![0; PART]).unwrap();
-        assert_eq!(key.open_now("x", &object[..]).unwrap().len(), PART);
+        let object = key.seal_blocking("x", &vec![0; PART_SIZE + 1]).unwrap();
+        assert!(key.open_blocking("x", &object[..]).is_err());
+        let object = key.seal_blocking("x", &vec![0; PART_SIZE]).unwrap();
+        assert_eq!(key.open_blocking("x", &object[..]).unwrap().len(), PART_SIZE);
     }
 }

@@ -1,5 +1,5 @@
-//! Names and manifests of backups. The name of a manifest says what has to be known of all backups at once, so that a list
-//! is enough to choose a base, and to see what can go.
+//! Names and manifests of backups. A manifest's name includes the backup's time, base and size, so a listing is enough
+//! to choose a base and to apply retention.
 
 use std::fmt::{self, Display};
 
@@ -13,25 +13,25 @@ use crate::store::WHAT;
 
 /// Format of new manifests. All lower ones can be read.
 const FORMAT: u32 = 1;
-/// In place of a base.
-const WHOLE: &str = "whole";
+/// Written instead of a base in the name of a full backup.
+const NO_BASE: &str = "whole";
 
 /// A backup, as its name describes it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Saved {
     /// When the volume was in this state.
     pub at: Timestamp,
-    /// The state.
+    /// Identifies the volume's state.
     pub guid: Guid,
-    /// The backup that has the rest; `None` for a whole one.
+    /// The backup that this one is incremental to; `None` for a full backup.
     pub base: Option<Guid>,
-    /// Bytes that it takes in its place.
+    /// Bytes that it occupies in the store.
     pub bytes: u64,
 }
 
 impl Display for Saved {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let base = self.base.map_or_else(|| WHOLE.to_owned(), |base| base.to_string());
+        let base = self.base.map_or_else(|| NO_BASE.to_owned(), |base| base.to_string());
         write!(f, "{:016}.{}.{base}.{}", self.at.0, self.guid, self.bytes)
     }
 }
@@ -43,14 +43,14 @@ impl Saved {
         let guid = words.next()?;
         let base = words.next()?;
         let bytes = words.next()?;
-        let base = if base == WHOLE { None } else { Some(base.parse().ok()?) };
+        let base = if base == NO_BASE { None } else { Some(base.parse().ok()?) };
         let saved =
             Saved { at: Timestamp(at.parse().ok()?), guid: guid.parse().ok()?, base, bytes: bytes.parse().ok()? };
-        // Other names for the same backup would count it twice.
+        // Accept only the canonical spelling: another name for the same backup would count it twice.
         (saved.to_string() == name).then_some(saved)
     }
 
-    /// The object with its manifest.
+    /// Returns the name of the object with the manifest.
     pub(super) fn object(&self, series: VolumeId) -> String {
         format!("{}/{self}", directory(series))
     }
@@ -74,13 +74,13 @@ pub(super) fn data(series: VolumeId, guid: Guid) -> String {
     format!("{}/{guid}", all_data(series))
 }
 
-/// What a backup says of itself. It is encrypted like all the rest.
+/// The manifest of a backup. It is encrypted like all other objects.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct Manifest {
     format: u32,
-    /// As in its name.
+    /// The same information as in the manifest's name.
     pub saved: Saved,
-    /// What the volume belongs to, as the caller describes it.
+    /// The caller's description of the instance or storage volume.
     pub subject: Value,
     /// Size of the disk or ISO image.
     pub(super) disk: Option<u64>,
@@ -92,8 +92,15 @@ pub struct Manifest {
 
 impl Manifest {
     pub(super) fn new(saved: Saved, subject: Value) -> Self {
-        let (disk, changes, description, extent_map) = Default::default();
-        Manifest { format: FORMAT, saved, subject, disk, changes, description, extent_map }
+        Manifest {
+            format: FORMAT,
+            saved,
+            subject,
+            disk: None,
+            changes: Parts::default(),
+            description: Parts::default(),
+            extent_map: Parts::default(),
+        }
     }
 
     pub(super) fn encode(&self) -> Result<Vec<u8>, Error> {

@@ -1,5 +1,5 @@
-//! Streams as objects: cut into parts that fit into memory, so that a call to the place can be repeated, and no store has to
-//! put pieces together.
+//! Stores streams as sequences of objects. Each part fits into memory, so a failed request can be repeated, and no
+//! store needs multipart uploads.
 
 use std::collections::VecDeque;
 
@@ -14,7 +14,7 @@ use super::Repository;
 use crate::store::WHAT;
 
 /// Bytes of the stream in one part.
-pub(super) const PART: usize = 8 << 20;
+pub(super) const PART_SIZE: usize = 8 << 20;
 /// Number of parts of a stream that are encrypted or transferred at once. Each takes up to twice its size in memory.
 const IN_FLIGHT: usize = 4;
 
@@ -25,11 +25,11 @@ pub(super) struct Parts {
     pub(super) count: u32,
     /// Length of the stream.
     pub(super) bytes: u64,
-    /// What the objects take.
+    /// Total size of the objects, after compression and encryption.
     pub(super) stored: u64,
 }
 
-/// Name of a part. `stream` begins the names of all parts of one stream.
+/// Returns the name of a part. `stream` is the common prefix of all parts of one stream.
 pub(super) fn name(stream: &str, number: u32) -> String {
     format!("{stream}{number:06}")
 }
@@ -47,7 +47,7 @@ impl Repository {
         let stored = async {
             loop {
                 let content = next_part(&mut input).await?;
-                let is_last = content.len() < PART;
+                let is_last = content.len() < PART_SIZE;
                 if !content.is_empty() {
                     parts.bytes += content.len() as u64;
                     progress.add(content.len() as u64);
@@ -79,7 +79,7 @@ impl Repository {
         })
     }
 
-    /// Writes a stream to `out`, which may stop to read before its end. Parts are fetched ahead.
+    /// Writes a stream to `out`, whose reader may stop before the end. Parts are prefetched.
     pub(super) async fn load(
         &self,
         stream: &str,
@@ -90,7 +90,8 @@ impl Repository {
         let mut numbers = 0..parts.count;
         let mut bytes = 0;
         loop {
-            // Tasks, as requests would time out if they were not polled while `out` is busy.
+            // Downloads run as tasks, because their requests would time out if they were not polled while `out` is
+            // busy.
             for number in numbers.by_ref().take(IN_FLIGHT - downloads.len()) {
                 let repository = self.clone();
                 let name = name(stream, number);
@@ -111,9 +112,9 @@ impl Repository {
     }
 }
 
-/// Reads [`PART`] bytes, or fewer at the end of the stream.
+/// Reads [`PART_SIZE`] bytes, or fewer at the end of the stream.
 async fn next_part(input: &mut (impl AsyncRead + Unpin)) -> Result<Vec<u8>, Error> {
-    let mut content = Vec::with_capacity(PART);
-    let read = input.take(PART as u64).read_to_end(&mut content).await;
+    let mut content = Vec::with_capacity(PART_SIZE);
+    let read = input.take(PART_SIZE as u64).read_to_end(&mut content).await;
     read.map(|_| content).map_err(|error| Error::io(WHAT, "read backup", error))
 }

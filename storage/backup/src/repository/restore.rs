@@ -1,4 +1,4 @@
-//! Makes a volume of a backup.
+//! Restores a volume from a backup.
 
 use basalt_model::VolumeId;
 use basalt_storage::delta::{self, Before, State};
@@ -11,8 +11,8 @@ use super::save::{CHANGES, DESCRIPTION};
 use super::{Repository, chain};
 use crate::store::WHAT;
 
-const BUFFER: usize = 1 << 20;
-/// What a volume is restored to, in errors.
+const BUFFER_SIZE: usize = 1 << 20;
+/// How error messages name the destination of a restore.
 const PLACE: &str = "the storage pool";
 
 impl Repository {
@@ -20,8 +20,10 @@ impl Repository {
     /// still there: that of the newest one always is. `progress` counts the bytes of the backup and its bases.
     pub async fn restore(
         &self,
-        (series, guid): (VolumeId, Guid),
-        (store, to): (&Store, &NewVolume),
+        series: VolumeId,
+        guid: Guid,
+        store: &Store,
+        to: &NewVolume,
         check: bool,
         progress: &Progress,
     ) -> Result<(), Error> {
@@ -38,16 +40,16 @@ impl Repository {
         progress.set_total(manifests.iter().map(|manifest| manifest.changes.bytes).sum());
         for (number, (saved, manifest)) in chain.iter().zip(manifests).enumerate() {
             let attached = build.state(number > 0, manifest.disk).await?;
-            // If nothing has changed, nothing was written.
+            // A backup without changes has no parts.
             if manifest.changes.count > 0 {
-                let (near, far) = tokio::io::duplex(BUFFER);
+                let (near, far) = tokio::io::duplex(BUFFER_SIZE);
                 let mut far = InspectReader::new(far, |bytes: &[u8]| progress.add(bytes.len() as u64));
                 let name = format!("{}/{CHANGES}", manifest::data(series, saved.guid));
                 let applied = async move {
                     let unpacked = Progress::new();
                     delta::receive_changes(PLACE, &attached, &mut far, &unpacked).await?;
                     progress.note_flattened(unpacked.flattened());
-                    is_over(&mut far).await
+                    check_end_of_stream(&mut far).await
                 };
                 let (loaded, applied) = tokio::join!(self.load(&name, manifest.changes, near), applied);
                 loaded?;
@@ -57,7 +59,7 @@ impl Repository {
         if check && let Some(newest) = chain.last() {
             let attached = build.state(true, None).await?;
             self.check(series, newest, &attached).await?;
-            // The objects were repaired, or the fault has passed.
+            // The check has passed, so earlier damage was repaired or temporary.
             if let Err(error) = self.unmark(series, |guid| chain.iter().any(|saved| saved.guid == guid)).await {
                 tracing::warn!(%series, error = basalt_runtime::chain(&error), "cannot mark a backup as good");
             }
@@ -73,9 +75,9 @@ impl Repository {
             return Ok(());
         }
         let state = State { view: TreeView::of(attached).into(), live: false };
-        let (near, mut far) = tokio::io::duplex(BUFFER);
+        let (near, mut far) = tokio::io::duplex(BUFFER_SIZE);
         let name = format!("{}/{DESCRIPTION}", manifest::data(series, saved.guid));
-        let (mut out, mut differences) = tokio::io::duplex(BUFFER);
+        let (mut out, mut differences) = tokio::io::duplex(BUFFER_SIZE);
         let compared = async move { delta::send_changes(Before::Original(&mut far), &state, &mut out).await };
         let mut nowhere = tokio::io::sink();
         let counted = tokio::io::copy(&mut differences, &mut nowhere);
@@ -92,8 +94,8 @@ impl Repository {
     }
 }
 
-/// Checks that nothing follows: a stream that was read only in part would hide what is wrong with the rest.
-async fn is_over(input: &mut (impl AsyncRead + Unpin)) -> Result<(), Error> {
+/// Checks that no data follows: a partly read stream would hide errors in its remainder.
+async fn check_end_of_stream(input: &mut (impl AsyncRead + Unpin)) -> Result<(), Error> {
     match input.read(&mut [0]).await {
         Ok(0) => Ok(()),
         Ok(_) | Err(_) => Err(Error::invalid(WHAT, "a backup has trailing data")),

@@ -11,11 +11,11 @@ use super::manifest::{self, Manifest, Saved};
 use super::parts::Parts;
 use crate::store::WHAT;
 
-/// Bytes between those who read the volume and those who store it.
-const BUFFER: usize = 1 << 20;
+/// Size of the buffers between reading the volume and storing it, in bytes.
+const BUFFER_SIZE: usize = 1 << 20;
 /// The longest time in seconds that a run may take: two weeks.
-const LONGEST_RUN: u64 = 14 * 86_400;
-/// What the names of parts begin with: of changes, of a description, and of an extent map.
+const MAX_RUN_SECS: u64 = 14 * 86_400;
+/// Prefixes of the part names of the changes, the description and the extent map.
 pub(super) const CHANGES: char = 'c';
 pub(super) const DESCRIPTION: char = 'd';
 const EXTENT_MAP: char = 'e';
@@ -25,13 +25,13 @@ const EXTENT_MAP: char = 'e';
 pub struct Source {
     /// The series that it belongs to.
     pub series: VolumeId,
-    /// The name of the state.
+    /// Identifies the volume's state.
     pub guid: Guid,
     /// When the volume was in this state.
     pub at: Timestamp,
-    /// Its content. Nobody changes it. Unless the volume has [remembered](delta::remember) its files, all of them are read.
+    /// The content, which must not change. All files are read unless their checksums are [cached](delta::remember).
     pub state: State,
-    /// What the volume belongs to, for whoever restores it.
+    /// Description of the instance or storage volume, for the restore.
     pub subject: Value,
 }
 
@@ -43,8 +43,8 @@ pub struct Draft {
 }
 
 impl Repository {
-    /// Stores all of a state that the series does not have. `None` if this backup is complete already. `progress` counts the
-    /// bytes that were stored, before they were compressed. A failed call removes what it has stored.
+    /// Stores the data of a state that the series does not have. Returns `None` if this backup is already complete.
+    /// `progress` counts the stored bytes before compression. A failed call removes what it has stored.
     pub async fn save(&self, source: &Source, progress: &Progress) -> Result<Option<Draft>, Error> {
         self.store.begin_transfer();
         self.sweep(source.series, |_| true).await?;
@@ -68,7 +68,8 @@ impl Repository {
 
     async fn draft(&self, source: &Source, all: &[Saved], progress: &Progress) -> Result<Draft, Error> {
         let bases = bases(all, &self.damaged(source.series, all).await?, source.at);
-        let (base, [changes, description, extent_map]) = match all.last().filter(|_| !bases.is_empty()) {
+        let previous = if bases.is_empty() { None } else { all.last() };
+        let (base, [changes, description, extent_map]) = match previous {
             None => (None, Box::pin(self.full(source, progress)).await?),
             Some(previous) => {
                 let (description, extent_map) = Box::pin(self.describe(source, previous, progress)).await?;
@@ -80,17 +81,19 @@ impl Repository {
         let saved = Saved { at: source.at, guid: source.guid, base, bytes };
         let mut manifest = Manifest::new(saved, source.subject.clone());
         manifest.disk = delta::disk_size(source.state.clone()).await?;
-        (manifest.changes, manifest.description, manifest.extent_map) = (changes, description, extent_map);
+        manifest.changes = changes;
+        manifest.description = description;
+        manifest.extent_map = extent_map;
         Ok(Draft { series: source.series, manifest })
     }
 
-    /// Makes a draft a backup, at once. The caller has made sure that it is still wanted: if somebody else has removed parts of
-    /// it meanwhile, this is an error.
+    /// Commits a draft atomically, by writing its manifest. The caller has checked that the backup is still wanted.
+    /// Fails if parts of it were removed meanwhile.
     pub async fn complete(&self, draft: Draft) -> Result<Saved, Error> {
         let series = draft.series;
         let guid = draft.manifest.saved.guid;
         let saved = self.commit(draft).await;
-        // Without an answer, the manifest may still arrive.
+        // Keep the data if the store did not answer: the manifest may still have been written.
         if saved.as_ref().is_err_and(|error| error.kind() != ErrorKind::Host) {
             self.remove_incomplete(series, guid).await;
         }
@@ -100,11 +103,11 @@ impl Repository {
     async fn commit(&self, Draft { series, manifest }: Draft) -> Result<Saved, Error> {
         let saved = manifest.saved;
         let all = self.saved(series).await?;
-        let mut is_whole = saved.base.is_none_or(|base| chain(&all, base).is_ok());
+        let mut is_intact = saved.base.is_none_or(|base| chain(&all, base).is_ok());
         for (kind, parts) in [(CHANGES, manifest.changes), (DESCRIPTION, manifest.description)] {
-            is_whole &= self.count(series, &manifest, kind).await? == parts.count as usize;
+            is_intact &= self.count(series, &manifest, kind).await? == parts.count as usize;
         }
-        if !is_whole {
+        if !is_intact {
             let why = "the new backup, or one that it depends on, was removed by somebody else: create it again";
             return Err(Error::invalid(WHAT, why));
         }
@@ -112,7 +115,7 @@ impl Repository {
         let object = self.key.seal(&name, manifest.encode()?).await?;
         self.store.put(&name, object).await?;
         if let Err(error) = self.forget_descriptions(series, saved.guid).await {
-            // They only take space, until their backups go.
+            // They only take up space until their backups are removed.
             tracing::warn!(%series, %error, "cannot remove descriptions that no backup needs any more");
         }
         Ok(saved)
@@ -123,17 +126,17 @@ impl Repository {
         self.store.clear(&manifest::data(draft.series, draft.manifest.saved.guid)).await
     }
 
-    /// Removes what killed runs have left of series that no run will come to again: data without a manifest, of states that
-    /// nobody can be sending any more.
-    pub async fn tidy(&self, now: Timestamp, is_over: impl Fn(VolumeId) -> bool) -> Result<(), Error> {
+    /// Removes the leftovers of killed runs from series that get no more backups: data without a manifest, which is too
+    /// old to belong to a running backup.
+    pub async fn tidy(&self, now: Timestamp, is_finished: impl Fn(VolumeId) -> bool) -> Result<(), Error> {
         let names = self.store.list(manifest::DATA).await?;
         let series: Vec<VolumeId> =
-            names.iter().filter_map(|name| name.parse().ok()).filter(|id| is_over(*id)).collect();
-        let is_old = move |guid: Guid| now.secs().saturating_sub(begun(guid)) > LONGEST_RUN;
+            names.iter().filter_map(|name| name.parse().ok()).filter(|id| is_finished(*id)).collect();
+        let is_old = move |guid: Guid| now.secs().saturating_sub(creation_time(guid)) > MAX_RUN_SECS;
         for series in series {
             self.sweep(series, is_old).await?;
         }
-        self.remove_orphans(is_over, is_old).await
+        self.remove_orphans(is_finished, is_old).await
     }
 
     /// Stores what has changed since the best base that can be used; without one, everything.
@@ -158,7 +161,7 @@ impl Repository {
             tracing::warn!(series = %source.series, base = %base.guid, error, "no new backup can be based on this one");
             self.remove_streams(source.series, source.guid, &[CHANGES]).await?;
         }
-        let (mut changes, stored) = tokio::io::duplex(BUFFER);
+        let (mut changes, stored) = tokio::io::duplex(BUFFER_SIZE);
         // Dropping the stream ends it.
         let sent = async move { delta::send_changes(Before::Nothing, &source.state, &mut changes).await };
         let name = stream(source.series, source.guid, CHANGES);
@@ -167,8 +170,8 @@ impl Repository {
         sent.map(|()| (None, parts))
     }
 
-    /// Returns the manifest of a backup on which others can build. If anything of it or below it is missing, they cannot: nobody
-    /// could restore them either.
+    /// Returns the manifest of a backup that can serve as a base. Fails if any part of its chain is missing, because a
+    /// backup based on it could not be restored.
     async fn base(&self, series: VolumeId, all: &[Saved], guid: Guid) -> Result<Manifest, Error> {
         let mut last = None;
         for saved in chain(all, guid)? {
@@ -185,7 +188,8 @@ impl Repository {
         }
     }
 
-    /// Stores how the state differs from the base. The inner error says that the base may be the reason why that fails.
+    /// Stores the differences between the state and the base. The inner error is a failure that the base may have
+    /// caused.
     async fn compare(
         &self,
         source: &Source,
@@ -193,7 +197,7 @@ impl Repository {
         base: &Manifest,
         progress: &Progress,
     ) -> Result<Result<Parts, Error>, Error> {
-        let [(mut changes, stored), (old, mut before), (new, mut now)] = [BUFFER; 3].map(tokio::io::duplex);
+        let [(mut changes, stored), (old, mut before), (new, mut now)] = [BUFFER_SIZE; 3].map(tokio::io::duplex);
         let name = |guid, kind| stream(source.series, guid, kind);
         let (stored, loaded, reloaded, compared) = tokio::join!(
             async { self.store(&name(source.guid, CHANGES), stored, progress).await },
@@ -202,7 +206,7 @@ impl Repository {
             async { self.load(&name(source.guid, DESCRIPTION), description, new).await },
             async move { delta::send_described_changes(&mut before, &source.state, &mut now, &mut changes).await },
         );
-        // Whichever fails first takes the others along: the cause is what the place says.
+        // The first failure also fails the other futures, so the store's error is reported as the cause.
         let parts = stored?;
         reloaded?;
         match loaded {
@@ -213,7 +217,7 @@ impl Repository {
 
     /// Stores the changes, the description and the extent map of a full backup, which trusts no cached checksum.
     async fn full(&self, source: &Source, progress: &Progress) -> Result<[Parts; 3], Error> {
-        let [(mut data, changes), (mut out, description), (mut new_map, map)] = [BUFFER; 3].map(tokio::io::duplex);
+        let [(mut data, changes), (mut out, description), (mut new_map, map)] = [BUFFER_SIZE; 3].map(tokio::io::duplex);
         let name = |kind| stream(source.series, source.guid, kind);
         let (changes, description, map, sent) = tokio::join!(
             async { self.store(&name(CHANGES), changes, progress).await },
@@ -227,7 +231,8 @@ impl Repository {
 
     /// Stores the description and the extent map.
     async fn describe(&self, source: &Source, previous: &Saved, progress: &Progress) -> Result<(Parts, Parts), Error> {
-        let [(mut out, description), (mut new_map, map), (loaded, mut old_map)] = [BUFFER; 3].map(tokio::io::duplex);
+        let [(mut out, description), (mut new_map, map), (loaded, mut old_map)] =
+            [BUFFER_SIZE; 3].map(tokio::io::duplex);
         let name = |guid, kind| stream(source.series, guid, kind);
         let load = async move {
             let parts = self.manifest(source.series, previous).await?.extent_map;
@@ -258,14 +263,14 @@ impl Repository {
         Ok(there.iter().filter(|name| name.starts_with(kind)).count())
     }
 
-    /// Removes what killed runs have left: data that no manifest names. One with another name counts, too: a later release may
-    /// have written it, or a program that copies files has renamed it.
-    pub(super) async fn sweep(&self, series: VolumeId, is_over: impl Fn(Guid) -> bool) -> Result<(), Error> {
+    /// Removes the leftovers of killed runs: data that no manifest names. A manifest with an unparsable name counts,
+    /// too: a later release may have written it, or a file copying tool may have renamed it.
+    pub(super) async fn sweep(&self, series: VolumeId, is_finished: impl Fn(Guid) -> bool) -> Result<(), Error> {
         let names = self.store.list(&manifest::all_data(series)).await?;
         let manifests = self.store.list(&manifest::directory(series)).await?;
         let is_named = |guid: &Guid| manifests.iter().any(|name| name.contains(&guid.to_string()));
         let there = names.iter().filter_map(|name| name.parse().ok());
-        let left: Vec<Guid> = there.filter(|guid| is_over(*guid) && !is_named(guid)).collect();
+        let left: Vec<Guid> = there.filter(|guid| is_finished(*guid) && !is_named(guid)).collect();
         for guid in left {
             self.unmark(series, |marked| marked == guid).await?;
             self.store.clear(&manifest::data(series, guid)).await?;
@@ -273,7 +278,8 @@ impl Repository {
         Ok(())
     }
 
-    /// Removes the descriptions that the newest backup has made useless: the next ones build on what that builds on, or on it.
+    /// Removes the descriptions that the newest backup has made useless: later backups are based only on it or on its
+    /// bases.
     async fn forget_descriptions(&self, series: VolumeId, newest: Guid) -> Result<(), Error> {
         let all = self.saved(series).await?;
         let of = |guid| chain(&all, guid).unwrap_or_default();
@@ -296,12 +302,12 @@ impl Repository {
     }
 }
 
-/// What the names of all parts of a stream begin with.
+/// Returns the common prefix of the names of a stream's parts.
 fn stream(series: VolumeId, guid: Guid, kind: char) -> String {
     format!("{}/{kind}", manifest::data(series, guid))
 }
 
-/// The second in which a state was named: the ids of snapshots begin with the time.
-fn begun(guid: Guid) -> u64 {
+/// Returns the Unix time at which a state's id was created: the ids of snapshots begin with a timestamp.
+fn creation_time(guid: Guid) -> u64 {
     guid.0.get_timestamp().map_or(0, |at| at.to_unix().0)
 }

@@ -114,7 +114,7 @@ impl Bed {
         let id = VolumeId(Uuid::new_v4());
         let to = NewVolume::custom(id, Epoch(1), Content::Files, None);
         let progress = Progress::new();
-        let done = repository.restore((SERIES, guid(day)), (&self.store, &to), true, &progress).await;
+        let done = repository.restore(SERIES, guid(day), &self.store, &to, true, &progress).await;
         let (read, total) = progress.get();
         assert!(done.is_err() || total > 0 && read == total, "{read} of {total}");
         let made = self.store.volumes.open(id).await.unwrap();
@@ -434,9 +434,9 @@ async fn single_files_are_read_as_they_were_saved() {
 
     use crate::browse::{Browser, Mount};
 
-    let bed = Bed::new(3, parts::PART + 700_001);
+    let bed = Bed::new(3, parts::PART_SIZE + 700_001);
     let repository = bed.repository().await;
-    for (day, size) in [parts::PART as u64 + 700_001, 3_000_001, 12_000_000].into_iter().enumerate() {
+    for (day, size) in [parts::PART_SIZE as u64 + 700_001, 3_000_001, 12_000_000].into_iter().enumerate() {
         let root = bed.days[day].join("rootfs");
         let large = std::fs::File::options().write(true).open(root.join("large")).unwrap();
         large.write_all_at(&vec![0; day * 600_000], 1_000_000).unwrap();
@@ -485,7 +485,7 @@ async fn single_files_are_read_as_they_were_saved() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_backup_that_does_not_fit_leaves_nothing() {
     let bed = Bed::new(1, 9);
-    std::fs::write(bed.days[0].join("rootfs/large"), vec![1; parts::PART]).unwrap();
+    std::fs::write(bed.days[0].join("rootfs/large"), vec![1; parts::PART_SIZE]).unwrap();
     bed.repository().await;
     // Two parts of changes, the description and the manifest.
     for upload in 1..=4 {

@@ -1,5 +1,5 @@
-//! Has pools keep the state of each disk's last backup, if they need it to tell what has changed, and only as long as the
-//! volume is backed up from this member. Nothing here fails a backup: without a base, the disk is read completely.
+//! Keeps the snapshot of each disk's last backup in pools that need it to find changed blocks, for as long as this
+//! member backs the volume up. No error here fails a backup: without a base, the whole disk is read.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -14,22 +14,22 @@ use tokio::time::Instant;
 use super::{Key, PAUSE, PendingBackup, Sender};
 use crate::repository::volume_series;
 
-/// How often pools are checked without a reason: a base may have been kept just as it became useless.
-const RECHECK: Duration = Duration::from_secs(3600);
+/// Interval between unconditional checks of the pools: a base may have been kept just as it became useless.
+const RECHECK_INTERVAL: Duration = Duration::from_secs(3600);
 
 impl Sender {
-    /// Asks the pool what has changed. That keeps the volume busy, so whoever wants to change it as a whole comes first.
+    /// Queries the pool for the changed blocks. Gives up if another operation needs the whole volume.
     pub(super) async fn changed_blocks(
         &self,
         store: &Store,
-        snapshot: (VolumeId, SnapshotId),
+        volume: VolumeId,
+        snapshot: SnapshotId,
         tree: &TreeView,
         series: VolumeId,
     ) -> Option<ChangedBlocks> {
-        let volume = snapshot.0;
         let _held = self.pools.lock(volume).export_volume().await;
         tokio::select! {
-            changed = store.snapshots.changed_blocks(snapshot, tree, series) => changed.unwrap_or_else(|error| {
+            changed = store.snapshots.changed_blocks(volume, snapshot, tree, series) => changed.unwrap_or_else(|error| {
                 tracing::warn!(%volume, error = chain(&error), "cannot tell what has changed; reading the whole disk");
                 None
             }),
@@ -50,7 +50,7 @@ impl Sender {
             let store = view.pool_of(volume).and_then(|pool| self.pools.get(&pool).ok());
             let (Some(store), true) = (store, wanted.contains(&(volume, series))) else { continue };
             let _held = self.pools.lock(volume).read().await;
-            if let Err(error) = store.snapshots.keep_base((volume, backup.id), series).await {
+            if let Err(error) = store.snapshots.keep_base(volume, backup.id, series).await {
                 tracing::info!(%volume, error = chain(&error), "cannot keep a base; the next backup will read all data");
             }
         }
@@ -72,8 +72,9 @@ impl Sender {
             let wanted: BTreeSet<_> = view.series.iter().flat_map(|(key, one)| disks(&view, me, key, one.id)).collect();
             // This visits all series, so it is limited to 1 % of the time.
             let pause = (100 * begun.elapsed()).max(PAUSE);
-            if !known.is_subset(&wanted) || since.elapsed() >= RECHECK {
-                (checked, since) = (BTreeSet::new(), begun);
+            if !known.is_subset(&wanted) || since.elapsed() >= RECHECK_INTERVAL {
+                checked = BTreeSet::new();
+                since = begun;
             }
             for (pool, store) in self.pools.open() {
                 if !checked.contains(&pool)
@@ -93,7 +94,10 @@ impl Sender {
 
 /// Returns the disks that this member regularly backs up in a series, each with its own series.
 fn disks(view: &StateView, me: NodeId, (root, target): &Key, series: VolumeId) -> Vec<(VolumeId, VolumeId)> {
-    let volume = view.volume(*root).filter(|_| view.volume_owner(*root) == Some(me));
+    if view.volume_owner(*root) != Some(me) {
+        return Vec::new();
+    }
+    let volume = view.volume(*root);
     let Some(volume) = volume.filter(|volume| BACKUPS_TARGET.text(&volume.config()) == Some(target.as_str())) else {
         return Vec::new();
     };

@@ -1,5 +1,5 @@
-//! Keeps the checksums of a volume's files after each backup. They are in the next snapshot, too, so that the next backup reads
-//! only what has changed by then.
+//! Caches the checksums of a volume's files after each backup. The next snapshot includes them, so the next backup
+//! reads only the files that have changed.
 
 use std::sync::Arc;
 
@@ -10,10 +10,10 @@ use basalt_runtime::chain;
 use basalt_storage::Point;
 use basalt_storage::delta::{self, State};
 
-/// Reads what has changed in a volume since the last time. Whoever wants to change the volume as a whole comes first: then the
-/// next backup reads everything.
+/// Updates the cached checksums of a volume. Gives up if another operation needs the whole volume; the next backup then
+/// reads everything.
 pub(super) async fn keep(pools: &Pools, view: &StateView, volume: VolumeId) {
-    if !lasts(view, volume) {
+    if !benefits_from_checksums(view, volume) {
         return;
     }
     let Some(Ok(store)) = view.pool_of(volume).map(|pool| pools.get(&pool)) else { return };
@@ -21,7 +21,7 @@ pub(super) async fn keep(pools: &Pools, view: &StateView, volume: VolumeId) {
     let _held = pools.lock(volume).export_volume().await;
     let tree = match store.snapshots.view(volume, Point::Now).await {
         Ok(tree) => Arc::new(tree),
-        // It may just have been deleted.
+        // The volume may just have been deleted.
         Err(error) => {
             tracing::debug!(%volume, error = chain(&error), "cannot inspect a volume");
             return;
@@ -32,9 +32,9 @@ pub(super) async fn keep(pools: &Pools, view: &StateView, volume: VolumeId) {
     }
 }
 
-/// Whether a snapshot has the same files as the volume, and most of them stay as they are: a disk is one file, which changes
-/// all the time.
-fn lasts(view: &StateView, volume: VolumeId) -> bool {
+/// Whether cached checksums help: the pool's snapshots must share the volume's files, and the volume must not be a
+/// disk, which is a single file that always changes.
+fn benefits_from_checksums(view: &StateView, volume: VolumeId) -> bool {
     view.volume(volume).is_some_and(|volume| {
         volume.content() == Content::Files && volume.pool().is_some_and(|pool| pool.kind.copies_at_once())
     })

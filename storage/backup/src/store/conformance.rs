@@ -1,12 +1,12 @@
-//! Conformance of [`ObjectStore`]: what it promises to those who keep backups in it.
+//! Conformance test for implementations of [`ObjectStore`].
 
 use basalt_storage::ErrorKind;
 use basalt_storage::testing::{kind, ok};
 use bytes::Bytes;
 
-use crate::store::{LARGEST, ObjectStore};
+use crate::store::{MAX_OBJECT_SIZE, ObjectStore};
 
-/// Checks an empty place, and leaves it empty.
+/// Tests an empty store, and leaves it empty.
 pub(crate) async fn store(store: &dyn ObjectStore) {
     assert_eq!(ok(store.list("").await), [""; 0]);
     assert_eq!(kind(store.get("a").await), ErrorKind::NotFound);
@@ -25,7 +25,7 @@ pub(crate) async fn store(store: &dyn ObjectStore) {
         found.sort();
         assert_eq!(found, names, "{directory:?}");
     }
-    let large = Bytes::from(vec![7; LARGEST]);
+    let large = Bytes::from(vec![7; MAX_OBJECT_SIZE]);
     ok(store.put("b/d", large.clone()).await);
     assert!(ok(store.get("b/d").await) == large);
     ok(store.put("empty", Bytes::new()).await);

@@ -9,7 +9,7 @@ use basalt_storage::Error;
 use basalt_storage::confined::Tree;
 use bytes::Bytes;
 
-use super::{LARGEST, ObjectStore, WHAT};
+use super::{MAX_OBJECT_SIZE, ObjectStore, WHAT};
 
 /// Only the agent needs the files.
 const DIRECTORY_MODE: u32 = 0o700;
@@ -49,7 +49,7 @@ impl Directory {
     }
 }
 
-/// Makes the directories that an object is in. Each is durable before anything is put into it.
+/// Creates the parent directories of an object. Each is made durable before anything is put into it.
 fn make_parents(tree: &Tree, name: &Path) -> io::Result<()> {
     let above: Vec<&Path> = name.ancestors().skip(1).filter(|above| !above.as_os_str().is_empty()).collect();
     for directory in above.into_iter().rev() {
@@ -70,7 +70,7 @@ fn sync(tree: &Tree, name: &Path) -> io::Result<()> {
     }
 }
 
-/// What is not there cannot be removed, and need not be.
+/// Treats a missing file or directory as success.
 fn unless_missing<T: Default>(result: io::Result<T>) -> io::Result<T> {
     match result {
         Err(error) if error.kind() == ErrorKind::NotFound => Ok(T::default()),
@@ -92,9 +92,9 @@ impl ObjectStore for Directory {
     async fn get(&self, name: &str) -> Result<Bytes, Error> {
         self.work("read backup", name, |tree, name| {
             let file = tree.open_file(name)?;
-            let mut object = Vec::with_capacity(file.metadata()?.len().min(LARGEST as u64) as usize);
-            file.take(LARGEST as u64 + 1).read_to_end(&mut object)?;
-            if object.len() > LARGEST {
+            let mut object = Vec::with_capacity(file.metadata()?.len().min(MAX_OBJECT_SIZE as u64) as usize);
+            file.take(MAX_OBJECT_SIZE as u64 + 1).read_to_end(&mut object)?;
+            if object.len() > MAX_OBJECT_SIZE {
                 Err(io::Error::new(ErrorKind::InvalidData, "an object is too large"))
             } else {
                 Ok(Bytes::from(object))
@@ -107,7 +107,7 @@ impl ObjectStore for Directory {
         self.work("list backups", directory, |tree, directory| {
             let entries = unless_missing(tree.read_dir(directory))?;
             let names = entries.into_iter().filter_map(|entry| entry.name.into_string().ok());
-            // Files that are being written have a dot in front.
+            // Names that begin with a dot are temporary files.
             Ok(names.filter(|name| !name.starts_with('.')).collect())
         })
         .await

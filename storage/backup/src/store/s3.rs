@@ -1,5 +1,5 @@
-//! S3 stores: buckets that backups are kept in. `rusty-s3` signs the URLs; the requests are sent like all others here, so the
-//! addresses of a store are checked, too.
+//! Backup targets in S3 buckets. `rusty-s3` signs the URLs. The requests use Basalt's own HTTPS client, so the store's
+//! addresses are checked like those of image servers.
 
 mod retry;
 mod versions;
@@ -29,19 +29,20 @@ use md5::{Digest, Md5};
 use rusty_s3::actions::ListObjectsV2;
 use rusty_s3::{Bucket, Credentials, S3Action, UrlStyle};
 
-use crate::store::{LARGEST, ObjectStore};
+use crate::store::{MAX_OBJECT_SIZE, ObjectStore};
 use retry::Retry;
 
 /// How long a signed URL is valid: the clocks of both sides may differ.
-const VALID: Duration = Duration::from_secs(900);
-/// Time limit for one object, over the slowest connection that is of any use.
+const SIGNATURE_LIFETIME: Duration = Duration::from_secs(900);
+/// Time limit for one object, long enough for the slowest usable connection.
 const TIMEOUT: Duration = Duration::from_secs(900);
 /// Number of entries on one page of a listing.
-const PAGE: u16 = 1000;
+const PAGE_SIZE: u16 = 1000;
 /// The one checksum that all stores verify. Buckets with Object Lock refuse uploads without one.
 const CONTENT_MD5: &str = "content-md5";
 /// Codes of client errors that a retry can fix.
-const TRANSIENT: [&str; 5] = ["BadDigest", "IncompleteBody", "OperationAborted", "RequestTimeout", "SlowDown"];
+const TRANSIENT_ERROR_CODES: [&str; 5] =
+    ["BadDigest", "IncompleteBody", "OperationAborted", "RequestTimeout", "SlowDown"];
 
 /// Access to S3 stores from this node.
 #[derive(Debug, Clone)]
@@ -74,10 +75,7 @@ struct Upload {
 pub(crate) struct Login(Credentials);
 
 impl Login {
-    /// Reads the login from the text of its file.
-    ///
-    /// # Errors
-    /// Names what is missing.
+    /// Parses the text of a credentials file. The error names the missing line.
     pub(crate) fn parse(text: &str) -> Result<Self, String> {
         let value = |name: &str| {
             let mut lines = text.lines().filter_map(|line| line.split_once('='));
@@ -100,10 +98,7 @@ impl Stores {
         Stores { cluster, fetcher: Arc::new(Fetcher::new(ca_file)) }
     }
 
-    /// Returns the place that the configuration of a target describes. Sends nothing.
-    ///
-    /// # Errors
-    /// The endpoint is no URL, or cannot be combined with the bucket.
+    /// Returns the store that a target's configuration describes, without sending any request.
     pub(crate) fn store(
         &self,
         backup_target: &BackupTarget,
@@ -112,7 +107,8 @@ impl Stores {
         let config = &backup_target.config;
         let bucket = bucket(config)?;
         let prefix = prefix(config)?;
-        let (connections, retry) = Default::default();
+        let connections = ConnectionPool::default();
+        let retry = Retry::default();
         Ok(Arc::new(BucketStore { stores: self.clone(), bucket, credentials: login.0, prefix, connections, retry }))
     }
 
@@ -129,26 +125,26 @@ impl Stores {
 }
 
 impl BucketStore {
-    /// Sends a request, again if it fails for a reason that may pass: it can be repeated. Returns the body of the answer.
+    /// Sends an idempotent request, with retries after temporary failures. Returns the body of the response.
     async fn call(
         &self,
         method: Method,
         url: impl Fn() -> String,
         upload: Option<&Upload>,
     ) -> Result<Bytes, StorageError> {
-        self.retry.run(|| Box::pin(self.once(&method, url(), upload))).await
+        self.retry.run(|| Box::pin(self.send_once(&method, url(), upload))).await
     }
 
-    async fn once(&self, method: &Method, url: String, upload: Option<&Upload>) -> Result<Bytes, StorageError> {
+    async fn send_once(&self, method: &Method, url: String, upload: Option<&Upload>) -> Result<Bytes, StorageError> {
         let failed = |error: Error| match error {
-            Error::Unreachable { .. } | Error::Broken { .. } => self.lost(chain(&error)),
+            Error::Unreachable { .. } | Error::Broken { .. } => self.transient_error(chain(&error)),
             error => self.invalid(chain(&error)),
         };
         let url = Url::parse(&url).map_err(failed)?;
         let access = self.stores.access().await.map_err(failed)?;
         let request = Request::builder().method(method.clone()).uri("/");
         let request = match upload {
-            // With a type, the answer may take as long as the upload.
+            // A content type disables the response deadline, so the upload may take as long as it needs.
             Some(Upload { object, md5 }) => request
                 .header(CONTENT_TYPE, "application/octet-stream")
                 .header(CONTENT_MD5, md5)
@@ -156,12 +152,13 @@ impl BucketStore {
             None => request.body(Body::empty()),
         };
         let request = request.map_err(|error| failed(Error::refused(&url, error)))?;
-        let answer = tokio::time::timeout(TIMEOUT, self.connections.exchange(&access, &url, request, LARGEST)).await;
-        let (status, text) = answer.map_err(|_| self.lost("no answer in time"))?.map_err(failed)?;
-        if status.is_success() { Ok(text) } else { Err(self.refused(status, &String::from_utf8_lossy(&text))) }
+        let answer =
+            tokio::time::timeout(TIMEOUT, self.connections.exchange(&access, &url, request, MAX_OBJECT_SIZE)).await;
+        let (status, text) = answer.map_err(|_| self.transient_error("no answer in time"))?.map_err(failed)?;
+        if status.is_success() { Ok(text) } else { Err(self.response_error(status, &String::from_utf8_lossy(&text))) }
     }
 
-    fn lost(&self, why: impl Into<String>) -> StorageError {
+    fn transient_error(&self, why: impl Into<String>) -> StorageError {
         let place = format!("bucket {}", self.bucket.name());
         StorageError::Host { place, step: "ask the store".into(), source: why.into().into() }
     }
@@ -170,48 +167,52 @@ impl BucketStore {
         StorageError::Invalid { what: format!("bucket {}", self.bucket.name()), why }
     }
 
-    /// What an error of the store means. Its text is XML.
-    fn refused(&self, status: StatusCode, text: &str) -> StorageError {
+    /// Converts an error response of the store, whose body is XML.
+    fn response_error(&self, status: StatusCode, text: &str) -> StorageError {
         let part = |name: &str| {
             let (_, rest) = text.split_once(&format!("<{name}>"))?;
             Some(rest.split_once('<')?.0.chars().take(300).collect::<String>())
         };
         let code = part("Code").unwrap_or_default();
-        let said = [code.clone(), part("Message").unwrap_or_default()].join(" ");
+        let message = [code.clone(), part("Message").unwrap_or_default()].join(" ");
         let what = format!("bucket {}", self.bucket.name());
-        let why = format!("the object store returned {status}: {said}");
+        let why = format!("the object store returned {status}: {message}");
         match status {
             StatusCode::NOT_FOUND if code != "NoSuchBucket" => StorageError::NotFound { what },
             _ if status == StatusCode::INSUFFICIENT_STORAGE || code.ends_with("QuotaExceeded") => {
                 StorageError::NoSpace { place: what, step: "store backup".into(), source: why.into() }
             }
             StatusCode::NOT_IMPLEMENTED => self.invalid(why),
-            StatusCode::REQUEST_TIMEOUT | StatusCode::TOO_MANY_REQUESTS => self.lost(why),
-            _ if status.is_server_error() || TRANSIENT.contains(&code.as_str()) => self.lost(why),
+            StatusCode::REQUEST_TIMEOUT | StatusCode::TOO_MANY_REQUESTS => self.transient_error(why),
+            _ if status.is_server_error() || TRANSIENT_ERROR_CODES.contains(&code.as_str()) => {
+                self.transient_error(why)
+            }
             _ => self.invalid(why),
         }
     }
 
-    /// Names below a prefix: of all objects, or with `flat` of those and the directories right there.
+    /// Lists the names below a prefix: of all objects, or with `flat` only of the direct objects and directories.
     async fn names(&self, prefix: &str, flat: bool) -> Result<Vec<String>, StorageError> {
-        let (mut names, mut token): (Vec<String>, Option<String>) = Default::default();
+        let mut names: Vec<String> = Vec::new();
+        let mut token: Option<String> = None;
         loop {
             let url = || {
                 let mut list = self.bucket.list_objects_v2(Some(&self.credentials));
                 list.with_prefix(prefix);
-                list.query_mut().insert("max-keys", PAGE.to_string());
+                list.query_mut().insert("max-keys", PAGE_SIZE.to_string());
                 if flat {
                     list.with_delimiter("/");
                 }
                 if let Some(token) = &token {
                     list.with_continuation_token(token.as_str());
                 }
-                list.sign(VALID).to_string()
+                list.sign(SIGNATURE_LIFETIME).to_string()
             };
             let page = self.call(Method::GET, url, None).await?;
             let page = ListObjectsV2::parse_response(&String::from_utf8_lossy(&page));
-            let page =
-                page.map_err(|error| self.lost(format!("it returned a listing that cannot be parsed: {error}")))?;
+            let page = page.map_err(|error| {
+                self.transient_error(format!("it returned a listing that cannot be parsed: {error}"))
+            })?;
             names.extend(page.contents.into_iter().map(|object| object.key));
             names.extend(page.common_prefixes.into_iter().map(|directory| directory.prefix));
             token = page.next_continuation_token;
@@ -222,14 +223,15 @@ impl BucketStore {
         }
     }
 
-    /// The prefix of what is in a directory.
-    fn inside(&self, directory: &str) -> String {
+    /// Returns the key prefix of the objects in a directory.
+    fn directory_prefix(&self, directory: &str) -> String {
         let slash = if directory.is_empty() { "" } else { "/" };
         format!("{}{directory}{slash}", self.prefix)
     }
 }
 
-/// Listings are untrusted: with another name, a removal would be that of something else, even of the bucket.
+/// Whether a listed name is below the prefix. Listings are untrusted: another name could make a removal delete
+/// something else, even the bucket.
 fn is_below(name: &str, prefix: &str) -> bool {
     name.starts_with(prefix) && !name.split('/').any(|part| part == "..")
 }
@@ -269,17 +271,17 @@ impl ObjectStore for BucketStore {
         let upload = spawn_blocking("checksum backup", checksum).await?;
         let mut put = self.bucket.put_object(Some(&self.credentials), &key);
         put.headers_mut().insert(CONTENT_MD5, upload.md5.as_str());
-        self.call(Method::PUT, || put.sign(VALID).to_string(), Some(&upload)).await.map(drop)
+        self.call(Method::PUT, || put.sign(SIGNATURE_LIFETIME).to_string(), Some(&upload)).await.map(drop)
     }
 
     async fn get(&self, name: &str) -> Result<Bytes, StorageError> {
         let key = format!("{}{name}", self.prefix);
-        let url = || self.bucket.get_object(Some(&self.credentials), &key).sign(VALID).to_string();
+        let url = || self.bucket.get_object(Some(&self.credentials), &key).sign(SIGNATURE_LIFETIME).to_string();
         self.call(Method::GET, url, None).await
     }
 
     async fn list(&self, directory: &str) -> Result<Vec<String>, StorageError> {
-        let prefix = self.inside(directory);
+        let prefix = self.directory_prefix(directory);
         let names = self.names(&prefix, true).await?;
         let names = names.iter().filter_map(|name| Some(name.strip_prefix(&prefix)?.trim_end_matches('/').to_owned()));
         Ok(names.filter(|name| !name.is_empty()).collect())
@@ -290,7 +292,7 @@ impl ObjectStore for BucketStore {
     }
 
     async fn clear(&self, directory: &str) -> Result<(), StorageError> {
-        self.erase_below(&self.inside(directory)).await
+        self.erase_below(&self.directory_prefix(directory)).await
     }
 
     fn begin_transfer(&self) {

@@ -12,39 +12,41 @@ use crate::repository::Key;
 use crate::store::s3::Login;
 
 /// Largest file, in bytes.
-const LARGEST: u64 = 64 << 10;
+const MAX_FILE_SIZE: u64 = 64 << 10;
 
 /// Reads the key of a target.
 pub(super) async fn key(directory: &Path, name: &BackupTargetName) -> Result<Key, Error> {
-    let how = "create it with `basalt backup key`, and copy it to all members";
-    let (what, text) = read(directory, format!("{name}.key"), how).await?;
+    let remedy = "create it with `basalt backup key`, and copy it to all members";
+    let (what, text) = read(directory, format!("{name}.key"), remedy).await?;
     let why = "is not a key: expected 64 hexadecimal digits, as written by `basalt backup key`";
     Key::parse(&text).map_err(|_| Error::Invalid { what, why: why.into() })
 }
 
 /// Reads the login for the store of a target.
 pub(super) async fn login(directory: &Path, name: &BackupTargetName) -> Result<Login, Error> {
-    let how = "it must contain the lines aws_access_key_id = ... and aws_secret_access_key = ..., on all members";
-    let (what, text) = read(directory, format!("{name}.s3"), how).await?;
+    let remedy = "it must contain the lines aws_access_key_id = ... and aws_secret_access_key = ..., on all members";
+    let (what, text) = read(directory, format!("{name}.s3"), remedy).await?;
     Login::parse(&text).map_err(|why| Error::Invalid { what, why })
 }
 
 /// Returns the path of a file, and its text.
-async fn read(directory: &Path, name: String, how: &str) -> Result<(String, String), Error> {
+async fn read(directory: &Path, name: String, remedy: &str) -> Result<(String, String), Error> {
     let path = directory.join(name);
     let what = path.display().to_string();
     let read = spawn_blocking("read key", move || -> io::Result<(u32, String)> {
         let file = std::fs::File::open(&path)?;
         let mode = file.metadata()?.permissions().mode();
         let mut bytes = Vec::new();
-        file.take(LARGEST).read_to_end(&mut bytes)?;
+        file.take(MAX_FILE_SIZE).read_to_end(&mut bytes)?;
         Ok((mode, basalt_runtime::text::document(&bytes)?))
     });
     let invalid = |why: String| Error::Invalid { what: what.clone(), why };
     match read.await? {
         Ok((mode, _)) if mode & 0o077 != 0 => Err(invalid("is readable by other users: `chmod 600` it".into())),
         Ok((_, text)) => Ok((what, text)),
-        Err(error) if error.kind() == ErrorKind::NotFound => Err(invalid(format!("is missing on this member: {how}"))),
+        Err(error) if error.kind() == ErrorKind::NotFound => {
+            Err(invalid(format!("is missing on this member: {remedy}")))
+        }
         Err(error) => Err(invalid(format!("cannot be read: {error}"))),
     }
 }

@@ -65,7 +65,7 @@ async fn through_file(from: &Store, volume: VolumeId, store: &Store) -> (VolumeI
     let to = NewVolume::custom(id(), Epoch(1), Content::Files, None);
     let progress = Progress::new();
     let file = BackupFile::open(Box::new(Cursor::new(bytes))).await.unwrap();
-    file.restore((store, "test"), &to, &contents(Subject::Volume, &[]), &progress).await.unwrap();
+    file.restore(store, "test", &to, &contents(Subject::Volume, &[]), &progress).await.unwrap();
     (to.id, progress.flattened())
 }
 

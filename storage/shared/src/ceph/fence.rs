@@ -1,4 +1,5 @@
-//! Ceph's blocklist, which is the only fence: a client that has lost its lock or its watch still writes when it wakes up.
+//! Fencing through Ceph's blocklist. Nothing else is safe: a client that has lost its lock or its watch still writes
+//! when it resumes.
 
 use async_trait::async_trait;
 use basalt_storage::{Error, filesystem};
@@ -48,7 +49,7 @@ impl Blocklist for Ceph {
             let until = list.lines().find_map(|line| line.strip_prefix(address)?.strip_prefix(' ')?.get(..4));
             match until.and_then(|year| year.parse::<i64>().ok()) {
                 Some(year) if year > this_year + 2 => {}
-                Some(_) => self.prolong(address).await?,
+                Some(_) => self.extend_blocklist_entry(address).await?,
                 None => {
                     let source = format!("{address} is not in the blocklist").into();
                     return Err(Error::Host { place: self.link.place.clone(), step: "fence client".into(), source });
@@ -60,8 +61,8 @@ impl Blocklist for Ceph {
 }
 
 impl Ceph {
-    /// Replaces a short entry: adding it again does not extend it.
-    async fn prolong(&self, address: &str) -> Result<(), Error> {
+    /// Replaces a blocklist entry that expires soon. Adding an existing entry again does not extend it.
+    async fn extend_blocklist_entry(&self, address: &str) -> Result<(), Error> {
         // `profile rbd` may only add entries.
         if let Err(error) = self.run("replace blocklist entry", self.mon(&["osd", "blocklist", "rm", address])).await {
             tracing::warn!(address, %error, "the blocklist entry of a former client expires soon");

@@ -1,19 +1,19 @@
-//! The OSD pool: its creation, the marker that says whose it is, and its capacity.
+//! The OSD pool: its creation, its ownership marker, and its capacity.
 
 use basalt_runtime::chain;
 use basalt_storage::{Error, Space};
 use serde::Deserialize;
 
 use super::Ceph;
-use super::programs::is_without_pool;
-use crate::backend::{Backend, foreign};
+use super::programs::is_missing_osd_pool;
+use crate::backend::{Backend, foreign_owner_message};
 
 /// An object with a lock that never expires, and whose description names the owner. Only one party can take a lock.
 pub(super) const MARKER: &str = "basalt.pool";
 const LOCK: &str = "owner";
 
 /// Returns the text in the marker, if there is one.
-pub(super) async fn marked(ceph: &Ceph) -> Result<Option<String>, Error> {
+pub(super) async fn read_marker(ceph: &Ceph) -> Result<Option<String>, Error> {
     #[derive(Deserialize)]
     struct Info {
         lockers: Vec<Locker>,
@@ -27,11 +27,11 @@ pub(super) async fn marked(ceph: &Ceph) -> Result<Option<String>, Error> {
     Ok(ceph.link.parse::<Info>(step, &json)?.lockers.pop().map(|locker| locker.description))
 }
 
-/// Checks that the OSD pool is the owner's. If the pool `is_new`, it may be created.
+/// Checks that the OSD pool belongs to this pool. If the pool `is_new`, a missing OSD pool is created.
 pub(super) async fn prepare(ceph: &Ceph, is_new: bool) -> Result<(), Error> {
     let owner = ceph.owner.as_str();
-    let found = match marked(ceph).await {
-        Err(error) if is_new && is_without_pool(&chain(&error)) => create(ceph).await.map(|()| None)?,
+    let found = match read_marker(ceph).await {
+        Err(error) if is_new && is_missing_osd_pool(&chain(&error)) => create(ceph).await.map(|()| None)?,
         found => found?,
     };
     let refused = |why: &str| Error::invalid(&ceph.link.place, format!("OSD pool {} {why}", ceph.settings.osd_pool));
@@ -43,12 +43,12 @@ pub(super) async fn prepare(ceph: &Ceph, is_new: bool) -> Result<(), Error> {
             }
             let taken = ceph.run("mark pool", ceph.rados(&["lock", "get", MARKER, LOCK, "--lock-description", owner]));
             let taken = taken.await;
-            // Another member may have been first.
-            marked(ceph).await?.ok_or_else(|| taken.err().unwrap_or_else(|| refused("has lost its marker")))?
+            // Read the marker even if taking the lock failed: another member may have taken it first.
+            read_marker(ceph).await?.ok_or_else(|| taken.err().unwrap_or_else(|| refused("has lost its marker")))?
         }
     };
     let release = format!("rados --pool {} rm {MARKER}", ceph.settings.osd_pool);
-    if found == owner { Ok(()) } else { Err(refused(&foreign(&found, &release))) }
+    if found == owner { Ok(()) } else { Err(refused(&foreign_owner_message(&found, &release))) }
 }
 
 async fn create(ceph: &Ceph) -> Result<(), Error> {

@@ -1,4 +1,4 @@
-//! Runs `rbd`, `rados` and `ceph`. By themselves, they would wait for ever for a cluster that does not answer.
+//! Runs `rbd`, `rados` and `ceph` with timeouts. By default, they wait indefinitely for an unresponsive cluster.
 
 use std::time::Duration;
 
@@ -9,8 +9,8 @@ use super::{Ceph, Settings};
 
 /// Seconds that a monitor or an OSD may take for one request.
 const TIMEOUT: u32 = 15;
-/// Limit for a call of a few requests. It may have to wait until a dead client's lock expires.
-const SHORT: Duration = Duration::from_secs(90);
+/// Deadline for a command that makes only a few requests. It may have to wait until a dead client's lock expires.
+const SHORT_DEADLINE: Duration = Duration::from_secs(90);
 const ETIMEDOUT: i32 = 110;
 
 impl Ceph {
@@ -19,7 +19,7 @@ impl Ceph {
         Invocation::new(program)
             .args(["--conf", &self.settings.conf, "--id", &self.settings.user])
             .args(timeouts.map(|option| format!("--{option}={TIMEOUT}")))
-            .deadline(SHORT)
+            .deadline(SHORT_DEADLINE)
     }
 
     pub(super) fn rbd(&self, args: &[&str]) -> Invocation {
@@ -46,25 +46,26 @@ impl Ceph {
         self.probe(step, command).await
     }
 
-    /// Like `run_if_exists`, even after a timeout. An answer lets other calls through again.
+    /// Like `run_if_exists`, but runs even while Ceph is marked unreachable. A response clears that mark.
     pub(super) async fn probe(&self, step: &str, command: Invocation) -> Result<Option<Vec<u8>>, Error> {
         let output = match self.link.runner.run(command).await {
             Ok(output) => Some(output.stdout),
             Err(error) if is_timeout(&error) => return Err(self.link.note_timeout(step, &error)),
             Err(error) if is_missing(error.stderr()) => None,
-            Err(error) => return Err(self.explained(step, error)),
+            Err(error) => return Err(self.classify_error(step, error)),
         };
         self.link.note_answer();
         Ok(output)
     }
 
-    fn explained(&self, step: &str, error: ExecError) -> Error {
-        let (place, Settings { conf, user, .. }) = (self.link.place.clone(), &self.settings);
+    fn classify_error(&self, step: &str, error: ExecError) -> Error {
+        let place = self.link.place.clone();
+        let Settings { conf, user, .. } = &self.settings;
         match error {
             ExecError::NotFound { program } => {
                 Error::unsupported(place, format!("{program} is not installed: apt-get install ceph-common"))
             }
-            error if is_refused(error.stderr()) => {
+            error if is_connection_failure(error.stderr()) => {
                 let step = format!("cannot connect to Ceph: check {conf} and the keyring of client.{user}");
                 Error::Host { place, step, source: error.stderr().trim().into() }
             }
@@ -81,26 +82,26 @@ fn is_timeout(error: &ExecError) -> bool {
     matches!(error, ExecError::Deadline { .. }) || error.exit_code() == Some(ETIMEDOUT) || stderr.contains("timed out")
 }
 
-/// Whether a program has not reached the cluster. Without its keyring, it also says that there is no such file.
-fn is_refused(stderr: &str) -> bool {
+/// Whether a program could not connect to the cluster. A missing keyring also produces "No such file or directory".
+fn is_connection_failure(stderr: &str) -> bool {
     ["connect to", "connecting to", "config file", "mon config", "conf_read_file"].iter().any(|s| stderr.contains(s))
 }
 
 fn is_missing(stderr: &str) -> bool {
-    let mut own = stderr.lines().filter(|line| !line.is_empty() && !is_logged(line));
+    let mut own = stderr.lines().filter(|line| !line.is_empty() && !is_log_line(line));
     let is_absent = own.clone().any(|line| line.starts_with("No such key"))
         || own.next_back().is_some_and(|line| line.contains("(2) No such file or directory"));
-    is_absent && !is_refused(stderr) && !is_without_pool(stderr)
+    is_absent && !is_connection_failure(stderr) && !is_missing_osd_pool(stderr)
 }
 
-/// Whether a line begins with a time. Ceph's libraries log such lines at any moment, also after the program's own message.
-fn is_logged(line: &str) -> bool {
+/// Whether a line begins with a timestamp. Ceph's libraries may log such lines even after the program's own message.
+fn is_log_line(line: &str) -> bool {
     line.split_once('T')
         .is_some_and(|(date, _)| date.len() == 10 && date.bytes().all(|b| b.is_ascii_digit() || b == b'-'))
 }
 
 /// Whether the OSD pool does not exist.
-pub(super) fn is_without_pool(stderr: &str) -> bool {
+pub(super) fn is_missing_osd_pool(stderr: &str) -> bool {
     stderr.lines().any(|line| line.contains("error opening pool") && line.contains("(2) "))
 }
 

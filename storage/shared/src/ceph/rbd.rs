@@ -37,10 +37,11 @@ impl KernelClient for Ceph {
     async fn map(&self, image: &str) -> Result<String, Error> {
         // Without `noshare`, all images of the host would have one address, and be fenced together.
         let command = |more| self.rbd(&["map", image, &format!("--options=noshare,noudev,mount_timeout=30{more}")]);
-        // Not through `run`: a kernel that cannot connect is no outage of the pool.
+        // Bypass `run`: a kernel client that cannot connect does not mean that the pool is unreachable.
         let _permit = self.link.admit(&command("")).await?;
         let mapped = match self.link.runner.run(command("")).await {
-            // The monitors have only the second protocol. Not at once, as it would override the mode in `ceph.conf`.
+            // The monitors support only msgr2. The option is not passed at first, as it would override the mode in
+            // `ceph.conf`.
             Err(error) if error.stderr().contains("ms_mode mismatch") => {
                 self.link.runner.run(command(",ms_mode=prefer-secure")).await
             }

@@ -1,4 +1,4 @@
-//! The keys of a pool, as Ceph's programs and QEMU need them.
+//! The configuration of a Ceph pool, in the form that Ceph's programs and QEMU need.
 
 use std::collections::BTreeMap;
 
@@ -32,7 +32,7 @@ impl Settings {
             (None, named) => checked(CEPH_OSD_POOL_NAME.name(), named.unwrap_or_else(|| name.to_string()))?,
         };
         let cluster = checked(CEPH_CLUSTER_NAME.name(), CEPH_CLUSTER_NAME.of(config))?;
-        let conf = member.conf.clone().filter(|_| cluster == CEPH_CLUSTER_NAME.entry.default);
+        let conf = if cluster == CEPH_CLUSTER_NAME.entry.default { member.conf.clone() } else { None };
         let data_pool = CEPH_OSD_DATA_POOL_NAME.of(config).map(|pool| checked(CEPH_OSD_DATA_POOL_NAME.name(), pool));
         Ok(Settings {
             conf: conf.unwrap_or_else(|| format!("/etc/ceph/{cluster}.conf")),

@@ -1,11 +1,11 @@
-//! The fence: QEMU and its storage daemon hold a byte-range lock on each file that they may write to.
+//! Fencing through file locks: QEMU and its storage daemon hold a byte-range lock on each file that they may write to.
 //!
-//! The file server releases it when the process ends, or when its host has not renewed its lease. That host then fails all
-//! writes through the descriptor that had the lock. A lock is never broken.
+//! The file server releases the lock when the process exits, or when the host fails to renew its lease. That host then
+//! fails all writes through the descriptor that had the lock. Basalt never breaks a lock.
 //!
-//! That holds only while the host still has the lock itself. If a process is killed during a write, the kernel sends the
-//! write again when the server is back, and without a lock, the server accepts it. QEMU therefore uses io_uring, whose
-//! requests keep the file and its lock until they are complete.
+//! This protection requires that the host's kernel still holds the lock when it sends a write. If a process is killed
+//! during a write, the kernel resends the write without a lock when the server is back, and the server accepts it. QEMU
+//! therefore uses io_uring, whose requests keep the file and its lock until they are complete.
 
 use std::time::{Duration, Instant};
 
@@ -39,7 +39,7 @@ impl Directory {
 #[async_trait]
 impl Locks for Directory {
     async fn await_writers(&self, image: &str) -> Result<(), Error> {
-        // With other options, locks prove nothing.
+        // With unsafe mount options, a free lock would not prove that the former holder has stopped writing.
         self.check_mount().await?;
         let begun = Instant::now();
         let mut backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(2));

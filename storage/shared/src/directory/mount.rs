@@ -1,4 +1,4 @@
-//! Refuses mounts on which locks are no fence, or members could see different files.
+//! Refuses mounts on which file locks do not fence writers, or on which members could see different files.
 
 use basalt_storage::Error;
 
@@ -7,7 +7,8 @@ use super::scripts::shell;
 
 const RECOVER_LOST_LOCKS: &str = "/sys/module/nfs/parameters/recover_lost_locks";
 const IO_URING_DISABLED: &str = "/proc/sys/kernel/io_uring_disabled";
-/// Prints the file system's type and options, and then three facts. `cd` triggers an automount, which is listed last.
+/// Prints the file system's type and options, and then up to three flags: `one-kernel`, `recovers-locks` and
+/// `no-io-uring`. `cd` triggers an automount, which `findmnt` lists last.
 const DESCRIBE: &str = r#"ls -d "$1/." >/dev/null; cd "$1"; mounts=$(findmnt --raw --noheadings --output FSTYPE,OPTIONS --target .)
     echo "$mounts" | tail -n 1; [ ! -e basalt/one-kernel ] || echo one-kernel; ! grep -qs Y "$2" || echo recovers-locks
     case $mounts in *nfs*) ! grep -qs '[12]' "$3" && said=$(qemu-img bench -f raw -i io_uring -c 1 -U /bin/sh 2>&1 >/dev/null) &&
@@ -18,42 +19,42 @@ impl Directory {
         let command = shell(DESCRIBE, &[&self.source, RECOVER_LOST_LOCKS, IO_URING_DISABLED]);
         let described = self.probe("inspect mount", command).await?;
         let described = described.ok_or_else(|| self.refused("does not exist: mount it on each member"))?;
-        objection(&String::from_utf8_lossy(&described)).map_or(Ok(()), |why| Err(self.refused(&why)))
+        mount_problem(&String::from_utf8_lossy(&described)).map_or(Ok(()), |why| Err(self.refused(&why)))
     }
 }
 
-/// Says what is wrong with the output of [`DESCRIBE`].
-fn objection(described: &str) -> Option<String> {
+/// Returns why the mount is unsafe, if it is, given the output of [`DESCRIBE`].
+fn mount_problem(described: &str) -> Option<String> {
     let mut words = described.split_whitespace();
     let kind = words.next().unwrap_or_default();
     let options = words.next().unwrap_or_default();
     let options: Vec<&str> = options.split(',').collect();
-    let facts: Vec<&str> = words.collect();
+    let flags: Vec<&str> = words.collect();
     if options.contains(&"ro") {
         return Some("is mounted read-only".into());
     }
     match kind {
-        "nfs" | "nfs4" if facts.contains(&"recovers-locks") => Some(
+        "nfs" | "nfs4" if flags.contains(&"recovers-locks") => Some(
             "is on NFS, and lost locks would be taken again: unset the kernel parameter nfs.recover_lost_locks".into(),
         ),
         // QEMU would use threads instead, with only a message in its log.
-        "nfs" | "nfs4" if facts.contains(&"no-io-uring") => Some(
+        "nfs" | "nfs4" if flags.contains(&"no-io-uring") => Some(
             "is on NFS, and QEMU cannot use io_uring, which fencing needs: set kernel.io_uring_disabled=0, and install \
              qemu-utils"
                 .into(),
         ),
         "nfs" | "nfs4" => {
-            let why = nfs_objection(&options)?;
+            let why = nfs_problem(&options)?;
             Some(format!("is mounted {why}: mount it with vers=4.2,hard,lookupcache=none"))
         }
         "ceph" | "fuse.ceph-fuse" => None,
         // For tests. On a file server, it would be unsafe: local locks ignore the grace period after its restart.
-        "ext4" | "xfs" | "btrfs" | "zfs" if facts.contains(&"one-kernel") => None,
+        "ext4" | "xfs" | "btrfs" | "zfs" if flags.contains(&"one-kernel") => None,
         _ => Some(format!("is on {kind}, not on NFS or CephFS: mount it on each member")),
     }
 }
 
-fn nfs_objection(options: &[&str]) -> Option<String> {
+fn nfs_problem(options: &[&str]) -> Option<String> {
     let value = |name: &str| options.iter().find_map(|option| option.strip_prefix(name)?.strip_prefix('='));
     let version = value("vers").unwrap_or_default();
     if version.strip_prefix("4.").is_none_or(|minor| minor == "0") {
@@ -71,14 +72,14 @@ fn nfs_objection(options: &[&str]) -> Option<String> {
 
 #[cfg(test)]
 mod tests {
-    use super::objection;
+    use super::mount_problem;
 
     const SAFE: &str = "nfs4 rw,relatime,vers=4.2,rsize=524288,hard,proto=tcp,sec=sys,lookupcache=none,local_lock=none";
 
     #[test]
     fn only_mounts_with_reliable_locks_are_accepted() {
         for accepted in [SAFE, &SAFE.replace("4.2", "4.1"), "ceph rw,name=basalt", "zfs rw\none-kernel\n"] {
-            assert_eq!(objection(accepted), None, "{accepted}");
+            assert_eq!(mount_problem(accepted), None, "{accepted}");
         }
         for (described, why) in [
             (SAFE.replace("4.2", "3"), "with NFS 3"),
@@ -93,7 +94,7 @@ mod tests {
             ("ext4 rw".into(), "is on ext4, not on NFS"),
             ("cifs rw\none-kernel".into(), "is on cifs, not on NFS"),
         ] {
-            assert!(objection(&described).is_some_and(|found| found.contains(why)), "{described}");
+            assert!(mount_problem(&described).is_some_and(|found| found.contains(why)), "{described}");
         }
     }
 }

@@ -9,16 +9,17 @@ use basalt_storage::Error;
 use super::Directory;
 use crate::unique;
 
-/// Limit for a call of a few requests.
-pub(super) const SHORT: Duration = Duration::from_secs(30);
-/// Begins each script. Without it, a directory that is not mounted would look like a pool without volumes.
+/// Deadline for a script that makes only a few requests.
+pub(super) const SHORT_DEADLINE: Duration = Duration::from_secs(30);
+/// Prefix of each script that checks the marker. Without the check, an unmounted directory would look like an empty
+/// pool.
 const ENTER: &str = r#"cd "$1" && read -r owner <owner && [ "$owner" = "$2" ] || exit 70; shift 2"#;
 const NOT_ENTERED: i32 = 70;
 
 /// Returns a command that ends at its first failure. Paths and names are arguments, never a part of the script.
 pub(super) fn shell(script: &str, args: &[&str]) -> Invocation {
     let command = Invocation::new("sh").args(["-ec", &format!("umask 077; {script}"), "sh"]);
-    command.args(args.iter().copied()).env("LC_ALL", "C").deadline(SHORT)
+    command.args(args.iter().copied()).env("LC_ALL", "C").deadline(SHORT_DEADLINE)
 }
 
 impl Directory {
@@ -32,7 +33,7 @@ impl Directory {
         self.run_if_exists(step, command).await?.ok_or_else(|| self.missing(step))
     }
 
-    /// Runs a long command without waiting for others, because a guest is paused for it or it frees space.
+    /// Runs a long command outside the concurrency limit, because a guest is paused for the command or it frees space.
     pub(super) async fn run_at_once(&self, step: &str, command: Invocation) -> Result<(), Error> {
         self.link.check_reachable()?;
         self.probe(step, command).await?.map(drop).ok_or_else(|| self.missing(step))
@@ -48,34 +49,34 @@ impl Directory {
         self.probe(step, command).await
     }
 
-    /// Like `run_if_exists`, even after a timeout. An answer lets other calls through again.
+    /// Like `run_if_exists`, but runs even while the server is marked unreachable. A response clears that mark.
     pub(super) async fn probe(&self, step: &str, command: Invocation) -> Result<Option<Vec<u8>>, Error> {
         let output = match self.link.runner.run(command).await {
             Ok(output) => Some(output.stdout),
             Err(error @ ExecError::Deadline { .. }) => return Err(self.link.note_timeout(step, &error)),
-            Err(error) if error.exit_code() == Some(NOT_ENTERED) => return Err(self.unmarked()),
+            Err(error) if error.exit_code() == Some(NOT_ENTERED) => return Err(self.missing_marker_error()),
             Err(error) if error.stderr().trim_end().ends_with("No such file or directory") => None,
-            Err(error) => return Err(self.explained(step, error)),
+            Err(error) => return Err(self.classify_error(step, error)),
         };
         self.link.note_answer();
         Ok(output)
     }
 
-    /// Leaves out the script, which would hide the reason.
-    fn explained(&self, step: &str, error: ExecError) -> Error {
+    /// Converts the error of a script. The message omits the script's text, which would bury the reason.
+    fn classify_error(&self, step: &str, error: ExecError) -> Error {
         let place = &self.link.place;
-        let said = error.stderr().trim();
-        if said.is_empty() {
+        let stderr = error.stderr().trim();
+        if stderr.is_empty() {
             return Error::exec(place, step, error);
         }
-        if said.ends_with("Permission denied") {
-            return self.refused(&format!("must be writable by root: export it with no_root_squash ({said})"));
+        if stderr.ends_with("Permission denied") {
+            return self.refused(&format!("must be writable by root: export it with no_root_squash ({stderr})"));
         }
-        let is_full = ["No space left on device", "Disk quota exceeded"].iter().any(|text| said.contains(text));
+        let is_full = ["No space left on device", "Disk quota exceeded"].iter().any(|text| stderr.contains(text));
         Error::io(
             place,
             step,
-            io::Error::new(if is_full { io::ErrorKind::StorageFull } else { io::ErrorKind::Other }, said),
+            io::Error::new(if is_full { io::ErrorKind::StorageFull } else { io::ErrorKind::Other }, stderr),
         )
     }
 
@@ -83,28 +84,28 @@ impl Directory {
         Error::invalid(&self.link.place, format!("{} {why}", self.source))
     }
 
-    pub(super) fn unmarked(&self) -> Error {
+    pub(super) fn missing_marker_error(&self) -> Error {
         let step = format!("cannot find this pool's marker {}/owner", self.root());
         let source = "check that the directory is mounted, from the same export as on the other members".into();
         Error::Host { place: self.link.place.clone(), step, source }
     }
 
     /// Returns the text in the marker, if there is one.
-    pub(super) async fn marked(&self) -> Result<Option<String>, Error> {
+    pub(super) async fn read_marker(&self) -> Result<Option<String>, Error> {
         let found = self.probe("read marker", shell(r#"cat "$1/owner""#, &[&self.root()])).await?;
         Ok(found.map(|text| String::from_utf8_lossy(&text).trim_end().to_owned()))
     }
 
-    /// Whether a pool was here. Its marker is removed before a recovery.
+    /// Whether the directory has been used by a pool. The marker does not tell, as it is removed before a recovery.
     pub(super) async fn has_images(&self) -> Result<bool, Error> {
         Ok(self.probe("inspect pool", shell(r#"ls -d "$1/images""#, &[&self.root()])).await?.is_some())
     }
 
-    /// Creates the marker, unless another member is first. Returns its text.
+    /// Creates the marker, unless another member has done so. Returns the marker's text.
     pub(super) async fn mark(&self) -> Result<Option<String>, Error> {
         let script = r#"mkdir -p "$1/images" "$1/registers"; cd "$1"; printf '%s\n' "$2" >"$3"; sync "$3"
             ln "$3" owner || [ -e owner ]; rm "$3"; sync . .."#;
         self.run("mark pool", shell(script, &[&self.root(), &self.owner, &format!(".{}", unique())])).await?;
-        self.marked().await
+        self.read_marker().await
     }
 }

@@ -1,4 +1,4 @@
-//! The ext4 on an export: on the kernel's RBD device, or on a loop device.
+//! The ext4 file system on an export, mounted from the kernel's RBD device or from a loop device.
 
 use std::path::Path;
 
@@ -6,10 +6,11 @@ use basalt_runtime::{Invocation, fs};
 use basalt_storage::{Error, make_directory};
 
 use super::{Export, text};
-use crate::link::LONG;
+use crate::link::LONG_DEADLINE;
 
 const MOUNT: &str = "mount file system";
-/// Mounts a loop device if it still has the file `$2`. While it is open, the kernel cannot give it to another volume.
+/// Mounts a loop device if its backing file is still `$2`. The script keeps the device open, so that the kernel cannot
+/// reassign it to another volume.
 const MOUNT_LOOP: &str = r#"command exec 3<"$1" && [ "$(cat "/sys/block/${1##*/}/loop/backing_file")" = "$2" ] || exit 70
     mount -t ext4 -o "$3" "$1" "$4""#;
 const LOOP_IS_GONE: i32 = 70;
@@ -21,25 +22,30 @@ impl Export<'_> {
 
     /// Creates an empty ext4. The image reads as zeros, so that nothing has to be initialised.
     pub(crate) async fn format(&self) -> Result<(), Error> {
-        // The parameters of a large file system, as it may grow.
+        // `-T default` selects the parameters of a large file system, because the volume may grow.
         let command = Invocation::new("mkfs.ext4").args(["-q", "-F", "-T", "default", "-b", "4096", "-m", "0"]).args([
             "-E",
             "nodiscard,lazy_itable_init=1,lazy_journal_init=1",
             &text(&self.file()),
         ]);
-        self.backend.on_host("create file system", command.deadline(LONG)).await
+        self.backend.run_on_host("create file system", command.deadline(LONG_DEADLINE)).await
     }
 
     /// Grows the unmounted ext4 to the size of the image. That is not crash-safe.
     pub(crate) async fn grow_file_system(&self) -> Result<(), Error> {
         let step = "grow file system";
         let file = text(&self.file());
-        match self.backend.runner().run(Invocation::new("e2fsck").args(["-f", "-p", &file]).deadline(LONG)).await {
-            // 1: it has corrected something, such as files that were deleted while they were open.
+        match self
+            .backend
+            .runner()
+            .run(Invocation::new("e2fsck").args(["-f", "-p", &file]).deadline(LONG_DEADLINE))
+            .await
+        {
+            // Exit code 1 means that errors were corrected, such as files that were deleted while they were open.
             Err(error) if error.exit_code() != Some(1) => return Err(Error::exec(self.backend.place(), step, error)),
             Ok(_) | Err(_) => {}
         }
-        self.backend.on_host(step, Invocation::new("resize2fs").arg(file).deadline(LONG)).await
+        self.backend.run_on_host(step, Invocation::new("resize2fs").arg(file).deadline(LONG_DEADLINE)).await
     }
 
     pub(crate) async fn mount(&self, writable: bool) -> Result<(), Error> {
@@ -54,7 +60,7 @@ impl Export<'_> {
         if !writable {
             return Ok(());
         }
-        // Streams and backups would take it for a part of the volume. A full one stays.
+        // Streams and backups would treat `lost+found` as part of the volume. It is removed only if it is empty.
         let found = self.volume.join("lost+found");
         self.backend
             .blocking(MOUNT, move || {
@@ -66,15 +72,15 @@ impl Export<'_> {
 
     async fn mount_device(&self, device: &str, options: &str) -> Result<(), Error> {
         let command = Invocation::new("mount").args(["-t", "ext4", "-o", options, device, &text(&self.volume)]);
-        self.backend.on_host(MOUNT, command.deadline(LONG)).await
+        self.backend.run_on_host(MOUNT, command.deadline(LONG_DEADLINE)).await
     }
 
-    /// Mounts the loop device that a container still has, if there is one. On a second one, the kernel would run another
-    /// instance of the file system.
+    /// Mounts the loop device that a container still uses, and returns whether there is one. With a second loop device,
+    /// the kernel would run two instances of the same file system.
     async fn mount_again(&self, options: &str) -> Result<bool, Error> {
         let Some(device) = self.loop_devices()?.pop() else { return Ok(false) };
         let args = ["-c", MOUNT_LOOP, "sh", &device, &text(&self.file()), options, &text(&self.volume)];
-        match self.backend.runner().run(Invocation::new("sh").args(args).deadline(LONG)).await {
+        match self.backend.runner().run(Invocation::new("sh").args(args).deadline(LONG_DEADLINE)).await {
             Ok(_) => self.release_loop_devices().await.map(|()| true),
             Err(error) if error.exit_code() == Some(LOOP_IS_GONE) => Ok(false),
             Err(error) => Err(Error::exec(self.backend.place(), MOUNT, error)),
@@ -82,8 +88,8 @@ impl Export<'_> {
     }
 
     async fn mount_new_loop_device(&self, writable: bool, options: &str) -> Result<(), Error> {
-        // `mount -o loop` inspects all loop devices of the host, so an export that hangs would block those of other pools.
-        // Direct I/O would avoid a second cache, but on a FUSE file, Linux 7.3 then writes wrong data.
+        // `mount -o loop` inspects all loop devices of the host, so an export that hangs would block those of other
+        // pools. Direct I/O would avoid a second cache, but on a FUSE file, Linux 7.3 then writes wrong data.
         let read_only = (!writable).then_some("--read-only");
         let command = Invocation::new("losetup").args(read_only).args(["--find", "--show", &text(&self.file())]);
         let output = self
@@ -105,15 +111,17 @@ impl Export<'_> {
     /// Has the kernel remove the export's loop devices as soon as nothing uses them.
     pub(crate) async fn release_loop_devices(&self) -> Result<(), Error> {
         for device in self.loop_devices()?.iter().filter(|device| loop_setting(device, "autoclear") == "0") {
-            self.backend.on_host("release loop device", Invocation::new("losetup").args(["--detach", device])).await?;
+            self.backend
+                .run_on_host("release loop device", Invocation::new("losetup").args(["--detach", device]))
+                .await?;
         }
         Ok(())
     }
 
     pub(crate) async fn freeze(&self, is_frozen: bool) -> Result<(), Error> {
         let option = if is_frozen { "--freeze" } else { "--unfreeze" };
-        let command = Invocation::new("fsfreeze").args([option, &text(&self.volume)]).deadline(LONG);
-        self.backend.on_host("freeze or thaw file system", command).await
+        let command = Invocation::new("fsfreeze").args([option, &text(&self.volume)]).deadline(LONG_DEADLINE);
+        self.backend.run_on_host("freeze or thaw file system", command).await
     }
 
     pub(crate) async fn unmount(&self, options: &[&str]) -> Result<(), Error> {
@@ -121,7 +129,9 @@ impl Export<'_> {
             return Ok(());
         }
         let command = Invocation::new("umount").arg("--no-canonicalize").args(options.iter().copied());
-        self.backend.on_host("unmount file system", command.arg(text(&self.volume)).deadline(LONG)).await?;
+        self.backend
+            .run_on_host("unmount file system", command.arg(text(&self.volume)).deadline(LONG_DEADLINE))
+            .await?;
         // This also removes the mount from other namespaces, and makes writes through an old path fail.
         fs::remove_dir(&self.volume).map_err(|error| self.backend.failed("remove mount point", error))
     }

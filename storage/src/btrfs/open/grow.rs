@@ -1,5 +1,5 @@
-//! Enlarges a pool on a loop file while it is in use: the file first, then its device, then the file system. A crash in
-//! between leaves space that nothing uses, and a repeated call does the rest.
+//! Enlarges a pool on a loop file while it is in use: first the file, then the loop device, then the file system. A
+//! crash in between only leaves unused space, and a repeated call completes the remaining steps.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -10,13 +10,13 @@ use basalt_runtime::Invocation;
 use super::{Setup, Source};
 use crate::{Error, StorageHost, loop_file};
 
-/// Gives an open pool its present `size`.
+/// Grows an open pool to its configured `size`.
 pub(crate) async fn grow(host: &StorageHost, name: &PoolName, config: &BTreeMap<String, String>) -> Result<(), Error> {
     let setup = Setup::read(host, name, config)?;
     let Source::File { path, size: Some(size), .. } = &setup.source else {
         return Err(loop_file::fixed(&setup.place));
     };
-    // Without its mount, the directory is on a file system of the host.
+    // If the pool is not mounted, the resize would affect the host's file system.
     if !setup.is_mounted()? {
         return Err(Error::not_found(format!("the file system of {}", setup.place)));
     }
@@ -25,7 +25,7 @@ pub(crate) async fn grow(host: &StorageHost, name: &PoolName, config: &BTreeMap<
 }
 
 impl Setup {
-    /// Lets the mounted file system use all of its file.
+    /// Grows the loop device and the mounted file system to the size of the file.
     async fn fill(&self, file: &Path) -> Result<(), Error> {
         self.change_loop_devices("enlarge loop device", file, "--set-capacity").await?;
         let resize = Invocation::new("btrfs").args(["filesystem", "resize", "max"]);

@@ -1,4 +1,4 @@
-//! What commands and their attributes are called, and their numbers.
+//! The command and attribute numbers of Btrfs send streams.
 
 /// Kinds of commands.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -31,7 +31,7 @@ pub enum Kind {
 }
 
 impl Kind {
-    /// All that are supported. Their numbers in a stream are one higher.
+    /// All supported commands. The number of a command in a stream is its discriminant plus 1.
     pub(super) const ALL: [Kind; 23] = [
         Kind::Subvolume,
         Kind::Snapshot,

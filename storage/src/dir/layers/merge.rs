@@ -1,13 +1,13 @@
 //! Merges frozen layers, to free the space of deleted snapshots and to keep chains short.
 //!
-//! A merge writes a new file, which then replaces the old ones in each list. Committing into a lower layer would write less,
-//! but a running QEMU caches the metadata and length of that file, and would read wrong data.
+//! A merge writes a new file, which then replaces the old ones in each list. Committing into a lower layer would write
+//! less, but a running QEMU caches the metadata and length of that file, and would read wrong data.
 //!
 //! **Failure.** Old and new lists have the same content, so a crash between two lists costs only space.
 
 use std::path::Path;
 
-use basalt_layers::{Chain, Family, Format, Layer, MOST_LAYERS, stream};
+use basalt_layers::{Chain, Family, Format, Layer, MAX_LAYERS, stream};
 use basalt_model::VolumeId;
 use basalt_runtime::chain;
 use tokio::runtime::Handle;
@@ -31,20 +31,20 @@ impl Inner {
 
     /// Merges layers only if the volume has too many, as its guest may be paused.
     pub(super) fn shorten_chain(&self, id: VolumeId) -> Result<(), Error> {
-        if self.chain(&self.volume(id))?.layers().len() >= MOST_LAYERS {
+        if self.chain(&self.volume(id))?.layers().len() >= MAX_LAYERS {
             self.merge_layers(id);
         }
         Ok(())
     }
 
-    /// Returns whether it has merged anything.
+    /// Performs the next worthwhile merge. Returns `false` if nothing was merged.
     fn merge_once(&self, id: VolumeId) -> Result<bool, Error> {
         if !self.stamp(id)?.is_some_and(|stamp| stamp.layered) {
             return Ok(false);
         }
         let failed = |error| self.failed("merge layers", error);
-        let held = self.chain_locks.lock(id);
-        self.settle(id, &self.chain(&self.volume(id))?)?;
+        let guard = self.chain_locks.lock(id);
+        self.switch_guest(id, &self.chain(&self.volume(id))?)?;
         let chains = self.chains(id)?;
         let family = Family::measure(&chains).map_err(failed)?;
         let Some((index, range)) = family.next_merge() else { return Ok(false) };
@@ -61,13 +61,13 @@ impl Inner {
         let work = Chain { directory: temp.path.clone(), lower: old.to_vec(), top: merged };
         if merged.format == Format::Raw {
             let export = self.export(&source, false)?;
-            drop(held);
+            drop(guard);
             copy_file(&export.file, &work.path(&merged), merged.size).map_err(failed)?;
         } else {
             old.iter()
                 .try_for_each(|layer| std::fs::hard_link(source.path(layer), work.path(layer)))
                 .map_err(failed)?;
-            drop(held);
+            drop(guard);
             self.create_top(&work)?;
             Handle::current().block_on(stream(&*self.runner, &work, range.start)).map_err(failed)?;
             std::fs::File::open(work.path(&merged)).and_then(|file| file.sync_all()).map_err(failed)?;
@@ -78,10 +78,11 @@ impl Inner {
         replaced
     }
 
-    /// In each chain that begins with the `old` layers, replaces all but the lowest `keep` of them. Returns whether any did.
+    /// In each chain that begins with the `old` layers, replaces all but the lowest `keep` of them. Returns whether any
+    /// did.
     fn replace(&self, id: VolumeId, old: &[Layer], keep: usize, new: Layer, file: &Path) -> Result<bool, Error> {
         let failed = |error| self.failed("merge layers", error);
-        let _held = self.chain_locks.lock(id);
+        let _guard = self.chain_locks.lock(id);
         let mut any = false;
         for (index, chain) in self.chains(id)?.into_iter().enumerate() {
             let layers = chain.layers();
@@ -93,7 +94,7 @@ impl Inner {
             }
             any = true;
         }
-        self.settle(id, &self.chain(&self.volume(id))?).map(|_| any)
+        self.switch_guest(id, &self.chain(&self.volume(id))?).map(|_| any)
     }
 
     /// The chain of a volume, followed by those of its snapshots that have one.

@@ -9,7 +9,7 @@ use nix::errno::Errno;
 use nix::libc;
 use rustix::ioctl::{self, Getter, Opcode, Setter, opcode};
 
-/// What the kernel calls `struct fsxattr`.
+/// `struct fsxattr`.
 #[repr(C)]
 #[derive(Debug, Clone, Copy)]
 struct Attributes {
@@ -37,7 +37,7 @@ pub(super) fn project(file: impl AsFd) -> io::Result<u32> {
     Ok(attributes(file)?.project)
 }
 
-/// Moves a file or directory to a project. What is made in the directory from then on belongs to it, too.
+/// Assigns a file or directory to a project. New entries of a directory inherit the project.
 pub(super) fn join(file: impl AsFd, project: u32, is_directory: bool) -> io::Result<()> {
     let found = attributes(&file)?;
     let flags = if is_directory { found.flags | INHERITED } else { found.flags };
@@ -58,7 +58,7 @@ pub(super) struct Quota {
     /// Bytes in use.
     pub(super) used: u64,
     pub(super) files: u64,
-    /// Most bytes that can be used; 0 for no limit.
+    /// Hard limit in bytes; 0 for no limit.
     pub(super) limit: u64,
 }
 
@@ -66,7 +66,7 @@ pub(super) struct Quota {
 pub(super) fn quota(file: impl AsFd, project: u32) -> io::Result<Quota> {
     let mut found = quota_block(0);
     match quotactl(GET_QUOTA, file, project, &mut found) {
-        // XFS knows only projects that have something.
+        // XFS reports a project without usage or limits as missing.
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(Quota::default()),
         done => done.map(|()| Quota {
             used: found.dqb_curspace,

@@ -15,7 +15,7 @@ const CHUNK: usize = 256 << 10;
 pub struct ChunkWriter {
     chunks: mpsc::Sender<Bytes>,
     chunk: BytesMut,
-    /// Chunks that are reused once the receiver has dropped them: new memory costs a fault for each page.
+    /// Sent chunks, which are reused once the receiver has dropped them, to avoid the page faults of new allocations.
     sent: VecDeque<Bytes>,
 }
 

@@ -60,7 +60,7 @@ impl Records {
             return Err(broken());
         }
         let nanos: u32 = format!("{fraction:0<9.9}").parse().map_err(|_| broken())?;
-        // A fraction counts away from zero.
+        // In a negative pax time, the fraction counts away from zero.
         let borrows = whole.starts_with('-') && nanos > 0;
         Ok(Some(if borrows { (seconds.saturating_sub(1), 1_000_000_000 - nanos) } else { (seconds, nanos) }))
     }
@@ -68,7 +68,7 @@ impl Records {
     pub(super) fn xattrs(&self) -> Vec<(Vec<u8>, Vec<u8>)> {
         let named = self.0.iter().filter_map(|(key, value)| Some((key.strip_prefix(XATTR.as_bytes())?, value)));
         let mut xattrs: Vec<_> = named.map(|(name, value)| (unescaped(name), value.clone())).collect();
-        // An attribute is exact, while the text of its ACL may name users.
+        // Prefer the binary attribute, which is exact, to the text form of an ACL, which may name users.
         for (name, value) in self.0.iter().rev().filter_map(|(key, value)| acl::from_pax_record(key, value)) {
             if xattrs.iter().all(|(known, _)| *known != name) {
                 xattrs.push((name, value));
@@ -95,7 +95,7 @@ fn unescaped(mut key: &[u8]) -> Vec<u8> {
 
 pub(super) fn number(bytes: &[u8]) -> Option<u64> {
     let digits = !bytes.is_empty() && bytes.iter().all(u8::is_ascii_digit);
-    std::str::from_utf8(bytes).ok().filter(|_| digits)?.parse().ok()
+    if digits { std::str::from_utf8(bytes).ok()?.parse().ok() } else { None }
 }
 
 #[cfg(test)]

@@ -1,5 +1,5 @@
-//! Sparse members: the old GNU format (map in the headers), and the pax formats 0.0 and 0.1 (map in the records) and 1.0
-//! (map in front of the data).
+//! Sparse members: the old GNU format (map in the headers), and the pax formats 0.0 and 0.1 (map in the records) and
+//! 1.0 (map in front of the data).
 
 use std::io::{self, Read};
 
@@ -44,7 +44,7 @@ fn collect(entries: &[GnuSparseHeader], segments: &mut Vec<Segment>) -> io::Resu
     Ok(())
 }
 
-/// The map of a pax sparse member, and the length in bytes of what it takes in front of the data.
+/// Reads the map of a pax sparse member. Also returns the number of bytes that the map occupies before the data.
 pub(super) fn pax(records: &Records, stream: &mut dyn Read, stored: u64) -> io::Result<(Map, u64)> {
     match records.get("GNU.sparse.major") {
         Some(b"1") => {}
@@ -66,7 +66,7 @@ pub(super) fn pax(records: &Records, stream: &mut dyn Read, stored: u64) -> io::
     Ok(((segments, size), map.taken))
 }
 
-/// The map of pax format 0.1, one list, or of 0.0, two records for each piece.
+/// Reads a map from pax records: one list in format 0.1, or two records per segment in format 0.0.
 fn in_records(records: &Records) -> io::Result<Map> {
     let size = records.number("GNU.sparse.size")?.ok_or_else(|| bad("a sparse file has no size"))?;
     let numbers: Vec<&[u8]> = match records.get("GNU.sparse.map") {

@@ -1,4 +1,4 @@
-//! Images as people and programs write them. Each is accepted, and unpacks to the tree that it was made of.
+//! Tests with images from common archivers. Each must be accepted, and unpack to the tree that it was made from.
 
 use basalt_runtime::{CommandRunner, HostRunner, Invocation};
 
@@ -7,7 +7,7 @@ use super::*;
 use crate::confined::{Node, Visit};
 use crate::image::Limits;
 
-/// What is packed, in `$PWD`. `old/` is no part of the image.
+/// Script that creates the tree to pack, in `$PWD`.
 const TREE: &str = r"
 umask 022
 mkdir -p rootfs/bin rootfs/dev rootfs/empty rootfs/etc rootfs/lib/udev/devices rootfs/var/log rootfs/run templates
@@ -94,7 +94,7 @@ const ARCHIVES: &[(&str, &str)] = &[
     ),
 ];
 
-/// The same for images in two files, the second of which is `$OUT.root`.
+/// Like [`ARCHIVES`], for split images, whose second file is `$OUT.root`.
 const SPLIT: &[(&str, &str)] = &[
     ("tar", "tar -cJf $OUT metadata.yaml templates; tar -C rootfs -cJf $OUT.root ."),
     ("tar", "tar -cf $OUT metadata.yaml templates; cd rootfs; tar -czf $OUT.root *"),

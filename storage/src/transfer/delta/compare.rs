@@ -11,8 +11,8 @@ use tokio::sync::mpsc;
 
 use super::State;
 use super::content::{Differences, Earlier};
-use super::kept::Kept;
-use super::known::{Known, is_apart};
+use super::kept::ChecksumCache;
+use super::known::{Known, is_stamp_or_disk};
 use crate::confined::{Attributes, Node, NodeKind, Tree, Visit};
 use crate::copy::next_data;
 use crate::shift::Unshift;
@@ -23,13 +23,13 @@ use crate::transfer::record::{Meta, Record};
 use crate::{TreeView, disk};
 
 /// Number of bytes in unchanged files after which progress is reported to the receiver.
-const STRIDE: u64 = 16 << 20;
+const PROGRESS_STEP_BYTES: u64 = 16 << 20;
 
 /// Writes how a state differs from what the receiver has; nothing if it does not.
 pub(super) fn changes(
     known: Known,
     now: &State,
-    own: Option<Kept>,
+    own: Option<ChecksumCache>,
     blocks: mpsc::Sender<io::Result<Vec<u8>>>,
 ) -> io::Result<()> {
     let mut out = match known {
@@ -40,12 +40,13 @@ pub(super) fn changes(
     let ids = Unshift::of(view.shifted());
     let packer = Packer { out: &mut out, ids, linked: HashMap::new(), entries: 0, whole: !now.live };
     let kept = match &known {
-        Known::Described(_) => own.unwrap_or_else(|| Kept::open(view.volume())),
-        Known::Nothing | Known::Tree(_) => Kept::NOTHING,
+        Known::Described(_) => own.unwrap_or_else(|| ChecksumCache::open(view.volume())),
+        Known::Nothing | Known::Tree(_) => ChecksumCache::NOTHING,
     };
     let mut comparison = Comparison { packer, known, kept, same: 0, directories: Vec::new() };
-    Tree::open(view.volume())?
-        .walk(&mut |path, node, visit| if is_apart(path) { Ok(()) } else { comparison.visit(path, node, visit) })?;
+    Tree::open(view.volume())?.walk(&mut |path, node, visit| {
+        if is_stamp_or_disk(path) { Ok(()) } else { comparison.visit(path, node, visit) }
+    })?;
     comparison.disk(view)?;
     let entries = comparison.end()?;
     Record::End { entries }.write(&mut out)?;
@@ -57,7 +58,7 @@ struct Comparison<'a> {
     packer: Packer<'a>,
     known: Known,
     /// Checksums of the files that are compared with a description.
-    kept: Kept,
+    kept: ChecksumCache,
     /// Bytes in unchanged files not yet reported to the receiver.
     same: u64,
     /// Number of entries in each directory from the root to the current one.
@@ -133,7 +134,7 @@ impl Comparison<'_> {
                 let is_equal = (&meta, size) == (&had, had_size);
                 self.file(path, meta, size, is_equal, node, old.as_ref())
             }
-            // Another name of the old entry may mean one of its own now.
+            // If the old entry has other hard links, they may now be separate files, so it cannot simply be kept.
             (now, Some(before)) if now == before && old.as_ref().is_none_or(|old| old.attributes().links < 2) => {
                 self.keep(path, found)
             }
@@ -158,7 +159,7 @@ impl Comparison<'_> {
         }
     }
 
-    /// A file that the receiver has too, perhaps with other attributes or another content.
+    /// Compares a file that also exists at the receiver, possibly with other attributes or content.
     fn file(
         &mut self,
         path: &Path,
@@ -193,7 +194,7 @@ impl Comparison<'_> {
         differences.write(packer.out)
     }
 
-    /// A file that the receiver has, too. One with another number of names may have had one in common with another file.
+    /// Keeps an unchanged file. A changed link count counts as a difference, because hard links were added or removed.
     fn same(&mut self, path: &Path, found: &Attributes, old: Option<&Node>) -> io::Result<()> {
         if old.is_some_and(|old| old.attributes().links != found.links) {
             self.packer.out.release()?;
@@ -205,7 +206,7 @@ impl Comparison<'_> {
         let name = path.file_name().unwrap_or_default().as_bytes().to_vec();
         Record::Keep(name).write(self.packer.out)?;
         self.same += weight(found);
-        if self.same < STRIDE {
+        if self.same < PROGRESS_STEP_BYTES {
             return Ok(());
         }
         Record::Mark(std::mem::take(&mut self.same)).write(self.packer.out)
@@ -227,7 +228,7 @@ impl Comparison<'_> {
             Known::Described(known) => match known.disk()? {
                 Some(size) => {
                     let own = match &found {
-                        Some((path, size)) => kept.disk((path, *size))?,
+                        Some((path, size)) => kept.disk(path, *size)?,
                         None => None,
                     };
                     (Earlier::Sums(known, own), Some(size))
@@ -248,7 +249,8 @@ impl Comparison<'_> {
         differences.write(packer.out)
     }
 
-    /// Returns the number of entries.
+    /// Checks for entries that only the receiver has, reports the remaining progress, and returns the number of
+    /// entries.
     fn end(self) -> io::Result<u64> {
         let Comparison { packer, known, same, .. } = self;
         if let Known::Described(known) = known {
@@ -277,7 +279,7 @@ fn weight(found: &Attributes) -> u64 {
 pub(super) fn measure(view: &TreeView) -> io::Result<(u64, Option<u64>)> {
     let mut bytes = 0u64;
     Tree::open(view.volume())?.walk(&mut |path, node, visit| {
-        if visit == Visit::Enter && node.attributes().kind == NodeKind::File && !is_apart(path) {
+        if visit == Visit::Enter && node.attributes().kind == NodeKind::File && !is_stamp_or_disk(path) {
             bytes = bytes.saturating_add(weight(node.attributes()));
         }
         Ok::<_, io::Error>(())

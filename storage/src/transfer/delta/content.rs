@@ -1,4 +1,4 @@
-//! The parts in which a file differs from what the receiver has under its name.
+//! Finds the ranges in which a file differs from the receiver's file of the same name.
 
 use std::fs::File;
 use std::io;
@@ -14,7 +14,7 @@ use crate::transfer::block::Writer;
 use crate::transfer::record::Run;
 
 /// Number of equal bytes after which progress is reported to the receiver.
-const STRIDE: u64 = 16 << 20;
+const PROGRESS_STEP_BYTES: u64 = 16 << 20;
 
 pub(super) fn sum(piece: &[u8]) -> Sum {
     // Unlike `sha2`, this has vector code for processors without SHA instructions.
@@ -22,14 +22,13 @@ pub(super) fn sum(piece: &[u8]) -> Sum {
     std::array::from_fn(|at| digest.as_ref()[at])
 }
 
-/// What the receiver has of a file.
+/// The receiver's version of a file.
 pub(super) enum Earlier<'a> {
     /// Nothing but zeros.
     Empty,
-    /// The same as this file.
+    /// A local file with the same content, and a read buffer.
     File(File, Vec<u8>),
-    /// Pieces with the checksums that come next in its description. The second ones are those of the present file, if they
-    /// are kept.
+    /// The checksums that come next in the receiver's description, and the cached checksums of the local file, if any.
     Sums(&'a mut Description, Option<&'a mut Description>),
 }
 
@@ -38,7 +37,7 @@ impl Earlier<'_> {
         Earlier::File(file, Vec::new())
     }
 
-    /// Where it has data next, at or after `at`.
+    /// Returns the offset of the receiver's next data at or after `at`.
     fn next_data(&mut self, at: u64, size: u64) -> io::Result<Option<u64>> {
         match self {
             Earlier::Empty => Ok(None),
@@ -62,13 +61,13 @@ impl Earlier<'_> {
     }
 }
 
-/// Where a description has data next.
+/// Returns the offset of the next piece that has a checksum in a description.
 fn next_piece(description: &mut Description, size: u64) -> io::Result<Option<u64>> {
     let next = description.next_sum()?.map(|(piece, _)| piece.saturating_mul(PIECE as u64));
     Ok(next.filter(|start| *start < size))
 }
 
-/// Reads a piece. What lies beyond the end of the file is zeros, or with `whole` an error.
+/// Reads a piece. Beyond the end of the file, pads with zeros, or fails if `whole` is set.
 pub(super) fn read(file: &File, at: u64, length: usize, piece: &mut Vec<u8>, whole: bool) -> io::Result<()> {
     piece.truncate(length);
     append_zeros(piece, length - piece.len());
@@ -90,7 +89,7 @@ pub(super) fn read(file: &File, at: u64, length: usize, piece: &mut Vec<u8>, who
 enum Found {
     /// The current piece differs.
     Change(Run),
-    /// So many bytes are the same.
+    /// This many bytes are unchanged.
     Same(u64),
     End,
 }
@@ -99,7 +98,7 @@ enum Found {
 pub(super) struct Differences<'a> {
     file: File,
     size: u64,
-    /// Whether the file keeps its size.
+    /// Whether the file cannot change, so that a short read is an error.
     whole: bool,
     earlier: Earlier<'a>,
     at: u64,
@@ -107,7 +106,7 @@ pub(super) struct Differences<'a> {
     data: Option<(u64, u64)>,
     piece: Vec<u8>,
     same: u64,
-    /// The first difference, once it was looked for.
+    /// The first difference, if `is_empty` has found one.
     first: Option<Run>,
 }
 
@@ -116,7 +115,7 @@ impl<'a> Differences<'a> {
         Differences { file, size, whole, earlier, at: 0, data: None, piece: Vec::new(), same: 0, first: None }
     }
 
-    /// Whether there are none. To be called before [`write`](Self::write).
+    /// Whether there are no differences. Must be called before [`write`](Self::write).
     pub(super) fn is_empty(&mut self) -> io::Result<bool> {
         let mut same = 0;
         let found = loop {
@@ -179,7 +178,7 @@ impl<'a> Differences<'a> {
                 return Ok(Found::Change(Run { offset: start, length: length as u64 }));
             }
             self.same += length as u64;
-            if self.same >= STRIDE {
+            if self.same >= PROGRESS_STEP_BYTES {
                 return Ok(Found::Same(std::mem::take(&mut self.same)));
             }
         }
@@ -190,7 +189,7 @@ impl<'a> Differences<'a> {
         }
     }
 
-    /// Whether the receiver has the same in this place. If not, the piece has been read.
+    /// Whether the receiver has the same data in this piece. If not, the data is in `self.piece` afterwards.
     fn is_same(&mut self, start: u64, length: usize) -> io::Result<bool> {
         if let Earlier::Sums(theirs, Some(kept)) = &mut self.earlier {
             let piece = start / PIECE as u64;

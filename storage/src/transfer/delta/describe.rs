@@ -10,8 +10,8 @@ use basalt_runtime::ignore_missing;
 use super::State;
 use super::content::{PIECE, read, sum};
 use super::extent_map::ExtentMap;
-use super::kept::Kept;
-use super::known::{Version, attributes, is_apart};
+use super::kept::ChecksumCache;
+use super::known::{Version, attributes, is_stamp_or_disk};
 use crate::confined::{Attributes, Node, Tree, Visit};
 use crate::copy::next_data;
 use crate::shift::Unshift;
@@ -22,22 +22,23 @@ use crate::transfer::pack::{Packer, describe as describe_entry};
 use crate::transfer::record::{Record, Run};
 use crate::{TreeView, disk, filesystem};
 
-/// A description that replaces the one beside the files.
-pub(super) struct Next {
-    pub(super) kept: Kept,
-    /// The second since 1970 from which on the time of a change proves nothing: another change may get the same one.
+/// A new checksum cache, which replaces the one beside the volume's files.
+pub(super) struct NewCache {
+    pub(super) kept: ChecksumCache,
+    /// A ctime from this second on does not prove that a file is unchanged, because another change may get the same
+    /// one.
     pub(super) settled: i64,
     pub(super) file: File,
 }
 
-impl Next {
+impl NewCache {
     pub(super) fn begin(volume: &Path) -> io::Result<Self> {
         let settled = filesystem::now() - 1;
-        // A program that has mapped a file may write to it for as long as that is not synced without changing its time.
+        // Sync first: writes to a dirty page of a mapped file do not update the file's ctime.
         filesystem::sync(volume)?;
-        let kept = Kept::open(volume);
+        let kept = ChecksumCache::open(volume);
         remove(volume)?;
-        Ok(Next { kept, settled, file: Tree::open(volume)?.create(CHECKSUMS, 0o600)? })
+        Ok(NewCache { kept, settled, file: Tree::open(volume)?.create(CHECKSUMS, 0o600)? })
     }
 }
 
@@ -46,11 +47,12 @@ pub(super) fn remove(volume: &Path) -> io::Result<()> {
     ignore_missing(Tree::open(volume)?.remove(CHECKSUMS))
 }
 
-/// What is used and written besides a description.
+/// Optional inputs and outputs of [`describe`].
 #[derive(Default)]
 pub(super) struct Options {
-    /// For a description that is kept: see [`Next`]. Files that were changed since that second get no checksums.
-    pub(super) next: Option<(Kept, i64)>,
+    /// Set when writing a checksum cache: see [`NewCache`]. Files that were changed from that second on get no
+    /// checksums.
+    pub(super) next: Option<(ChecksumCache, i64)>,
     /// The earlier and the new [`ExtentMap`].
     pub(super) maps: Option<(Reader, Writer)>,
     /// Receives the whole state, as changes to an empty one. The earlier map must then be empty.
@@ -61,15 +63,15 @@ pub(super) struct Options {
 pub(super) fn describe(state: &State, Options { next, maps, full }: Options, mut out: Writer) -> io::Result<()> {
     let view = &state.view;
     let (kept, settled) = match next {
-        _ if full.is_some() => (Kept::NOTHING, None),
+        _ if full.is_some() => (ChecksumCache::NOTHING, None),
         Some((kept, settled)) => (kept, Some(settled)),
-        None => (Kept::open(view.volume()), None),
+        None => (ChecksumCache::open(view.volume()), None),
     };
     let ids = Unshift::of(view.shifted());
     let packer = Packer { out: &mut out, ids, linked: HashMap::new(), entries: 0, whole: !state.live };
     let mut describer = Describer { packer, kept, settled, full };
     Tree::open(view.volume())?.walk(&mut |path, node, visit| {
-        if path.as_os_str().is_empty() || is_apart(path) { Ok(()) } else { describer.entry(path, node, visit) }
+        if path.as_os_str().is_empty() || is_stamp_or_disk(path) { Ok(()) } else { describer.entry(path, node, visit) }
     })?;
     describer.disk(view, maps)?;
     if let Some(mut full) = describer.full {
@@ -83,7 +85,7 @@ pub(super) fn describe(state: &State, Options { next, maps, full }: Options, mut
 
 struct Describer<'a> {
     packer: Packer<'a>,
-    kept: Kept,
+    kept: ChecksumCache,
     settled: Option<i64>,
     full: Option<Writer>,
 }
@@ -125,13 +127,13 @@ impl Describer<'_> {
         if !self.version(attributes(&path)?.as_ref())? {
             return Ok(());
         }
-        if let Some(maps) = maps
-            && let Some(mut map) = ExtentMap::open(view, &path, maps)?
+        if let Some((earlier_map, new_map)) = maps
+            && let Some(mut map) = ExtentMap::open(view, &path, earlier_map, new_map)?
         {
             self.sums(&File::open(path)?, size, Some(&mut map))?;
             return map.end();
         }
-        match self.kept.disk((&path, size))? {
+        match self.kept.disk(&path, size)? {
             Some(known) => known.copy_sums(self.packer.out),
             None => self.sums(&File::open(path)?, size, None),
         }

@@ -1,4 +1,5 @@
-//! Estimates the bytes that sending a state takes, from the attributes of its files and from samples of large ones. Blocks.
+//! Estimates the bytes that sending a state takes, from the attributes of its files and from samples of large ones.
+//! Blocks.
 
 use std::collections::HashSet;
 use std::fs::File;
@@ -6,13 +7,13 @@ use std::io;
 use std::path::Path;
 use std::time::{SystemTime, UNIX_EPOCH};
 
-use crate::btrfs::kernel::extents::Shared;
+use crate::btrfs_kernel::extents::Shared;
 
 use super::State;
 use super::compare::data_size;
 use super::content::{Earlier, PIECE, read};
-use super::kept::Kept;
-use super::known::{KnownTree, attributes, is_apart};
+use super::kept::ChecksumCache;
+use super::known::{KnownTree, attributes, is_stamp_or_disk};
 use crate::cancellation::Cancellation;
 use crate::confined::{Attributes, Node, NodeKind, Tree, Visit};
 use crate::copy::next_data;
@@ -23,9 +24,9 @@ use crate::sparse::PAGE;
 const ENTRY: u64 = 128;
 /// The size of a sample, and the largest number of samples from one file.
 type Sampling = (usize, u64);
-/// File systems send the blocks that were written.
+/// Sampling for native streams, which send the blocks that were written.
 const PAGES: Sampling = (PAGE, 4096);
-/// A comparison sends whole pieces.
+/// Sampling for comparisons, which send whole pieces.
 const PIECES: Sampling = (PIECE, 512);
 
 /// What the receiver has before a state is sent.
@@ -49,14 +50,14 @@ fn identity(found: &Attributes) -> Identity {
 
 struct Estimate {
     earlier: Option<KnownTree>,
-    /// Files that cost nothing under another name.
+    /// Files that cost nothing if they appear again under another name.
     seen: HashSet<Identity>,
     /// In a native stream, reflinks cost nothing either.
     shared: Option<Shared>,
-    /// Files that were last changed before this time are at the receiver.
+    /// The receiver has the files that were last changed before this time.
     since: Option<(i64, u32)>,
     /// Checksums from the last comparison, which stand in for a state that the pool does not have.
-    kept: Kept,
+    kept: ChecksumCache,
     sampling: Sampling,
     is_live: bool,
     cancellation: Cancellation,
@@ -79,25 +80,30 @@ fn files(
 ) -> io::Result<()> {
     Tree::open(state.view.volume())?.walk(&mut |path, node, visit| {
         cancellation.check()?;
-        let is_file = visit == Visit::Enter && node.attributes().kind == NodeKind::File && !is_apart(path);
+        let is_file = visit == Visit::Enter && node.attributes().kind == NodeKind::File && !is_stamp_or_disk(path);
         if is_file { each(path, node) } else { Ok(()) }
     })
 }
 
 impl Estimate {
     fn new(baseline: &Baseline, now: &State, cancellation: &Cancellation) -> io::Result<Self> {
-        let (earlier, seen, shared, since) = Default::default();
-        let kept = Kept::NOTHING;
-        let sampling = PIECES;
-        let is_live = now.live;
-        let mut new =
-            Estimate { earlier, seen, shared, since, kept, sampling, is_live, cancellation: cancellation.clone() };
+        let mut new = Estimate {
+            earlier: None,
+            seen: HashSet::new(),
+            shared: None,
+            since: None,
+            kept: ChecksumCache::NOTHING,
+            sampling: PIECES,
+            is_live: now.live,
+            cancellation: cancellation.clone(),
+        };
         match baseline {
             Baseline::Nothing => {}
             Baseline::Compared(state) => new.earlier = Some(KnownTree::open(state, now)?),
             Baseline::Native(None) => new.shared = Some(Shared::default()),
             Baseline::Native(Some(state)) => {
-                (new.earlier, new.sampling) = (Some(KnownTree::open(state, now)?), PAGES);
+                new.earlier = Some(KnownTree::open(state, now)?);
+                new.sampling = PAGES;
                 let shared = new.shared.insert(Shared::default());
                 // A file system sends a renamed file without its content.
                 files(state, cancellation, |_, node| {
@@ -111,14 +117,14 @@ impl Estimate {
             Baseline::Copied(at) => {
                 let at = at.duration_since(UNIX_EPOCH).unwrap_or_default();
                 new.since = Some((i64::try_from(at.as_secs()).unwrap_or(0), at.subsec_nanos()));
-                new.kept = Kept::open(now.view.volume());
+                new.kept = ChecksumCache::open(now.view.volume());
             }
         }
         Ok(new)
     }
 
     fn is_unchanged(&self, old: Option<&Attributes>, found: &Attributes) -> bool {
-        // In a snapshot that is a copy, every file has the snapshot's time as that of its last change.
+        // In a snapshot that is a copy, every ctime is the time of the copy, so use the modification time.
         let changed = if self.is_live { found.changed } else { found.modified };
         self.since.is_some_and(|since| changed < since)
             || old.is_some_and(|old| (old.size, old.modified) == (found.size, found.modified))
@@ -184,7 +190,7 @@ fn content(
         Earlier::Empty => return Ok(data),
         Earlier::File(..) | Earlier::Sums(..) => sampling,
     };
-    // An odd step avoids the period of the guest's file system.
+    // An odd step avoids aliasing with periodic structures of the guest's file system.
     let step = data.div_ceil(unit as u64).div_ceil(samples) | 1;
     let mut at = 0;
     let mut skip = step / 2;
@@ -203,7 +209,8 @@ fn content(
             }
             number += step;
         }
-        (at, skip) = (last.saturating_mul(unit as u64), number - last);
+        at = last.saturating_mul(unit as u64);
+        skip = number - last;
     }
     Ok(bytes.min(data))
 }

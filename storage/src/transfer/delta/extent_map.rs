@@ -1,6 +1,6 @@
-//! The checksum of each piece of a disk, with a hash of the extents that hold it. A piece that is still in the same extents
-//! need not be read again. Where the pool reports [`ChangedBlocks`] instead of extents, the hash names the snapshot. The map is
-//! only a cache: any earlier one will do, and a damaged one is ignored.
+//! The checksum of each piece of a disk, with a hash of the extents that hold it. A piece that is still in the same
+//! extents need not be read again. Where the pool reports [`ChangedBlocks`] instead of extents, the hash names the
+//! snapshot. The map is only a cache: any earlier one will do, and a damaged one is ignored.
 //!
 //! ```text
 //!   (number of the piece, from 1: u64 | hash of its extents | checksum, or zeros for a piece of zeros)*  0: u64
@@ -10,7 +10,7 @@ use std::io;
 use std::ops::Range;
 use std::path::Path;
 
-use crate::btrfs::kernel::extents::Extents;
+use crate::btrfs_kernel::extents::Extents;
 
 use super::content::{PIECE, sum};
 use super::known::Sum;
@@ -36,11 +36,7 @@ pub(super) struct ExtentMap<'a> {
 
 impl<'a> ExtentMap<'a> {
     /// `None` if the pool cannot tell which parts of this disk change.
-    pub(super) fn open(
-        view: &'a TreeView,
-        disk: &Path,
-        (mut earlier, out): (Reader, Writer),
-    ) -> io::Result<Option<Self>> {
+    pub(super) fn open(view: &'a TreeView, disk: &Path, mut earlier: Reader, out: Writer) -> io::Result<Option<Self>> {
         let evidence = match view.changed_blocks() {
             Some(changes) => Some(Evidence::Changes(changes)),
             None => Extents::open(disk)?.map(Evidence::Extents),

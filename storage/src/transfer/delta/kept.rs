@@ -1,8 +1,8 @@
-//! Checksums that are kept beside the files of a volume, so that only what has changed is read again.
+//! The checksum cache beside the files of a volume, which avoids reading unchanged files again.
 //!
-//! They are the volume's last description. A file has the same content as then if it has the same inode, and nothing about
-//! it was changed since: nobody can set that time. Snapshots, clones and restored volumes have the description of their own
-//! past, so this holds for them, too.
+//! The cache is the volume's last description. A file's checksums are valid if its inode and ctime are unchanged, since
+//! no user can set the ctime. Snapshots, clones and restored volumes contain a cache from their own history, so the
+//! same rule applies to them.
 
 use std::io;
 use std::path::Path;
@@ -13,23 +13,23 @@ use crate::transfer::CHECKSUMS;
 use crate::transfer::block::Reader;
 use crate::transfer::record::Record;
 
-/// The description beside the files of a volume, if there is a complete one.
-pub(super) struct Kept {
+/// The checksum cache of a volume, if there is a complete one.
+pub(super) struct ChecksumCache {
     description: Option<Description>,
-    /// Whether it describes the very state that is being read, so that all of its checksums hold.
+    /// Whether the description is of exactly the state that is being read, so that all its checksums are valid.
     is_current: bool,
 }
 
-impl Kept {
-    pub(super) const NOTHING: Kept = Kept { description: None, is_current: false };
+impl ChecksumCache {
+    pub(super) const NOTHING: ChecksumCache = ChecksumCache { description: None, is_current: false };
 
     pub(super) fn current(description: Reader) -> Self {
-        Kept { description: Some(Description::new(description)), is_current: true }
+        ChecksumCache { description: Some(Description::new(description)), is_current: true }
     }
 
     pub(super) fn open(volume: &Path) -> Self {
         let file = Tree::open(volume).and_then(|volume| volume.open_file(CHECKSUMS));
-        Kept { description: file.and_then(Reader::open).ok().map(Description::new), is_current: false }
+        ChecksumCache { description: file.and_then(Reader::open).ok().map(Description::new), is_current: false }
     }
 
     /// Returns the checksums of a file, if it is still the same. Paths must be asked for in order.
@@ -53,8 +53,8 @@ impl Kept {
         matches!(known.find(path), Ok(Some(Record::File(..)))).then_some(known)
     }
 
-    /// Like [`Kept::find`], for the disk or ISO image with this path and size.
-    pub(super) fn disk(&mut self, (path, size): (&Path, u64)) -> io::Result<Option<&mut Description>> {
+    /// Like [`ChecksumCache::find`], for the disk or ISO image with this path and size.
+    pub(super) fn disk(&mut self, path: &Path, size: u64) -> io::Result<Option<&mut Description>> {
         let Some(known) = &mut self.description else { return Ok(None) };
         let version = attributes(path)?.as_ref().map(Version::of);
         let has_size = known.disk().ok().flatten() == Some(size);

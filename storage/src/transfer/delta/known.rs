@@ -14,13 +14,13 @@ use crate::disk;
 use crate::shift::Unshift;
 use crate::transfer::STAMPS;
 use crate::transfer::block::{Reader, Writer, bad};
-use crate::transfer::record::{Record, number, small};
+use crate::transfer::record::{Record, number, read_u32};
 
 /// Longest path in bytes that a description may have: that of the deepest tree.
-const LONGEST: usize = crate::confined::MAX_PATH;
+const MAX_PATH_BYTES: usize = crate::confined::MAX_PATH;
 
 /// Whether a top-level entry is not part of the tree: a stamp, or the disk, which is sent by itself.
-pub(super) fn is_apart(path: &Path) -> bool {
+pub(super) fn is_stamp_or_disk(path: &Path) -> bool {
     STAMPS.iter().chain(&disk::IMAGES).any(|name| path == Path::new(name))
 }
 
@@ -31,19 +31,19 @@ pub(super) enum Known {
     Described(Box<Description>),
 }
 
-/// A state that this pool has too.
+/// A state of the receiver that this pool has too.
 pub(super) struct KnownTree {
     pub(super) tree: Tree,
     pub(super) ids: Unshift,
-    /// Its disk or ISO image, and the size of that.
+    /// Path and size of the state's disk or ISO image.
     pub(super) disk: Option<(PathBuf, u64)>,
-    /// The second since 1970 from which on the time of a change proves nothing.
+    /// A ctime from this second on does not prove that a file is unchanged.
     settled: i64,
-    /// Holds the files.
+    /// Keeps the view open.
     _state: State,
 }
 
-/// See [`KnownTree`]. Nothing is missing in a present state.
+/// Returns the second from which the ctimes in a state are unreliable. In a live state, all are reliable.
 fn settled(state: &State) -> i64 {
     if state.live { i64::MAX } else { state.view.begun().unwrap_or(i64::MIN) }
 }
@@ -68,7 +68,7 @@ impl KnownTree {
 
     pub(super) fn node(&self, path: &Path) -> io::Result<Option<Node>> {
         match self.tree.node(path) {
-            // A directory above it may have been something else.
+            // A parent directory may have been a file or a link in this state.
             Err(error) => match Errno::from_io_error(&error) {
                 Some(Errno::NOENT | Errno::NOTDIR | Errno::LOOP) => Ok(None),
                 Some(_) | None => Err(error),
@@ -77,7 +77,7 @@ impl KnownTree {
         }
     }
 
-    /// Whether its disk is certainly that of another state, at this path, which has the same size.
+    /// Whether this state's disk is known to be identical to the disk at `path`, which must have the same size.
     pub(super) fn has_disk(&self, path: &Path) -> io::Result<bool> {
         let Some((old, _)) = &self.disk else { return Ok(false) };
         Ok(match (attributes(old)?, attributes(path)?) {
@@ -89,7 +89,7 @@ impl KnownTree {
     /// Number of entries in a directory that are part of the tree.
     pub(super) fn count(&self, directory: &Path) -> io::Result<usize> {
         let entries = self.tree.read_dir(directory)?;
-        Ok(entries.iter().filter(|entry| !is_apart(&directory.join(&entry.name))).count())
+        Ok(entries.iter().filter(|entry| !is_stamp_or_disk(&directory.join(&entry.name))).count())
     }
 }
 
@@ -103,7 +103,7 @@ pub(super) fn attributes(disk: &Path) -> io::Result<Option<Attributes>> {
 /// A description of a state, in the order in which trees are walked.
 pub(super) struct Description {
     input: Reader,
-    /// The directory that it is in.
+    /// The directory of the current entry.
     directory: PathBuf,
     /// The next entry.
     next: Option<(PathBuf, Record)>,
@@ -111,11 +111,11 @@ pub(super) struct Description {
     pub(super) version: Version,
     /// Whether checksums of the current file follow.
     pub(super) has_sums: bool,
-    /// The next of them, with the number of its piece.
+    /// The next checksum, with the number of its piece.
     sum: Option<(u64, Sum)>,
     disk: Option<u64>,
-    is_over: bool,
-    /// Whether an entry was passed over: the sender does not have it.
+    has_ended: bool,
+    /// Whether an entry was skipped because the sender does not have it.
     pub(super) has_more: bool,
     /// See [`Before::Original`](super::Before::Original).
     pub(super) is_original: bool,
@@ -123,12 +123,18 @@ pub(super) struct Description {
 
 impl Description {
     pub(super) fn new(input: Reader) -> Self {
-        let (directory, next, sum, disk) = Default::default();
-        let version = Version::UNKNOWN;
-        let has_sums = false;
-        let is_over = false;
-        let has_more = false;
-        Description { input, directory, next, version, has_sums, sum, disk, is_over, has_more, is_original: false }
+        Description {
+            input,
+            directory: PathBuf::new(),
+            next: None,
+            version: Version::UNKNOWN,
+            has_sums: false,
+            sum: None,
+            disk: None,
+            has_ended: false,
+            has_more: false,
+            is_original: false,
+        }
     }
 
     /// The entry with this path. Paths must be asked for in order.
@@ -148,9 +154,9 @@ impl Description {
         }
     }
 
-    /// Size of the disk or ISO image, whose checksums come next. The tree has ended.
+    /// Skips to the end of the tree, and returns the size of the disk or ISO image, whose checksums come next.
     pub(super) fn disk(&mut self) -> io::Result<Option<u64>> {
-        while !self.is_over && self.disk.is_none() {
+        while !self.has_ended && self.disk.is_none() {
             self.has_more |= self.next.take().is_some();
             self.advance()?;
         }
@@ -159,7 +165,7 @@ impl Description {
 
     /// Reads what is left, and checks that nothing else follows.
     pub(super) fn end(mut self) -> io::Result<()> {
-        while !self.is_over {
+        while !self.has_ended {
             self.next = None;
             self.advance()?;
         }
@@ -171,7 +177,7 @@ impl Description {
         while self.next_sum()?.is_some() {
             self.sum = None;
         }
-        while !self.is_over {
+        while !self.has_ended {
             let record = Record::read(&mut self.input)?;
             let path = match &record {
                 Record::Dir(meta) | Record::File(meta, _) | Record::Symlink(meta, _) | Record::Special(meta, _, _) => {
@@ -187,14 +193,14 @@ impl Description {
                     return self.begin_sums();
                 }
                 Record::Last => {
-                    self.is_over = true;
+                    self.has_ended = true;
                     return Ok(());
                 }
                 Record::End { .. } | Record::Keep(_) | Record::Patch(..) | Record::Mark(_) => {
                     return Err(bad("is not the description of a volume"));
                 }
             };
-            if path.as_os_str().len() > LONGEST {
+            if path.as_os_str().len() > MAX_PATH_BYTES {
                 return Err(bad("contains a path that is too long"));
             }
             if let Record::Dir(_) = &record {
@@ -259,7 +265,7 @@ fn name(bytes: &[u8]) -> &Path {
 /// Checksum of a piece.
 pub(super) type Sum = [u8; 16];
 
-/// Which content a file has: its inode, and when anything about it was last changed.
+/// Identifies the content of a file by its inode number and ctime.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Version {
     inode: u64,
@@ -267,7 +273,7 @@ pub(super) struct Version {
 }
 
 impl Version {
-    /// Of a file whose content may still change without another time. No file has it.
+    /// The version of a file whose content may still change without a new ctime. It matches no real file.
     pub(super) const UNKNOWN: Version = Version { inode: 0, changed: (0, 0) };
 
     pub(super) fn of(found: &Attributes) -> Self {
@@ -282,6 +288,6 @@ impl Version {
 
     pub(super) fn read(input: &mut Reader) -> io::Result<Self> {
         let inode = number(input)?;
-        Ok(Version { inode, changed: (i64::from_le_bytes(number(input)?.to_le_bytes()), small(input)?) })
+        Ok(Version { inode, changed: (i64::from_le_bytes(number(input)?.to_le_bytes()), read_u32(input)?) })
     }
 }

@@ -214,7 +214,7 @@ async fn a_file_that_was_replaced_under_its_old_time_is_sent() {
 
 /// Keeps the checksums of a volume, those of files that have just been written included.
 async fn keep_all(volume: &Path) {
-    let Next { kept, file, .. } = Next::begin(volume).unwrap();
+    let NewCache { kept, file, .. } = NewCache::begin(volume).unwrap();
     let mut file = tokio::fs::File::from_std(file);
     let options = Options { next: Some((kept, i64::MAX)), ..Options::default() };
     describe_with(state(volume), options, &mut file, pending()).await.unwrap();
@@ -231,7 +231,7 @@ async fn checksums_are_kept_until_a_file_changes() {
     duplicate(&volume, &to);
     let has = |path: &str| {
         let found = Tree::open(&volume).unwrap().stat(path).unwrap();
-        Kept::open(&volume).find(Path::new(path), &found).is_some()
+        ChecksumCache::open(&volume).find(Path::new(path), &found).is_some()
     };
     assert!(!has("rootfs/library"));
     // The second time, they are taken from the first.

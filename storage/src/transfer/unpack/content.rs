@@ -19,7 +19,7 @@ use crate::transfer::record::{Meta, Part, Run};
 pub(super) struct Target<'a> {
     pub(super) file: &'a File,
     pub(super) size: u64,
-    /// Whether all of it is a hole so far.
+    /// Whether the file was just created, and so reads as zeros.
     pub(super) is_new: bool,
 }
 
@@ -77,12 +77,12 @@ impl Unpacker<'_> {
     }
 
     fn data(&self, name: &[u8], target: Target<'_>, run: Run, input: &mut Reader) -> Result<(), Error> {
-        // A device waits for each hole, and has larger blocks.
-        let grain = if self.disk.is_some_and(|(path, _)| !path.is_file()) { 16 * PAGE } else { PAGE };
+        // On a block device, punching a hole is slow and blocks are larger, so use a coarser granularity.
+        let granularity = if self.disk.is_some_and(|(path, _)| !path.is_file()) { 16 * PAGE } else { PAGE };
         let mut to = run.offset;
         let mut failed = None;
         let read = input.run(run.length, &mut |part| {
-            let written = write(target, to, part, grain);
+            let written = write(target, to, part, granularity);
             to += part.len() as u64;
             self.progress.add(part.len() as u64);
             written.map_err(|error| {
@@ -98,8 +98,8 @@ impl Unpacker<'_> {
 }
 
 /// Writes a part of a file, in which zeros become holes.
-fn write(target: Target<'_>, at: u64, part: &[u8], grain: usize) -> io::Result<()> {
-    sparse::runs(at, part, grain).try_for_each(|(at, run, zeros)| match zeros {
+fn write(target: Target<'_>, at: u64, part: &[u8], granularity: usize) -> io::Result<()> {
+    sparse::runs(at, part, granularity).try_for_each(|(at, run, zeros)| match zeros {
         true if target.is_new => Ok(()),
         true => sparse::punch(target.file, at, run.len() as u64),
         false => sparse::write_data(target.file, at, run),

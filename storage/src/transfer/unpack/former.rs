@@ -1,6 +1,6 @@
-//! Entries that the state before has already: kept as they are, or changed in part.
+//! Entries that already exist in the previous state, and are kept or patched.
 //!
-//! A file with several names is one file only as long as the new state says so. A record that changes it under one name
+//! Hard links stay shared only if the new state links them too. A record that changes a hard-linked file under one name
 //! therefore gets a copy, and so does the second record that keeps it.
 
 use std::ffi::OsStr;
@@ -17,7 +17,7 @@ use crate::transfer::is_sent_xattr;
 use crate::{Error, properties};
 
 impl Unpacker<'_> {
-    /// Whether the state before has an entry of this name, which no record has named yet.
+    /// Marks an entry as named by a record. Returns whether the previous state has it and it was not named before.
     pub(super) fn had(&mut self, name: &[u8]) -> bool {
         let left = self.open.last_mut().map_or(&mut self.left, |open| &mut open.left);
         left.remove(OsStr::from_bytes(name))
@@ -72,7 +72,7 @@ impl Unpacker<'_> {
         let name = OsStr::from_bytes(name);
         let size = node.attributes().size;
         let from = node.reopen(true, false, false)?;
-        // Its other names keep their protection.
+        // The removal clears the inode's protection flags, which the other hard links must keep.
         let flags = node.flags()?;
         directory.remove(name)?;
         node.set_flags(flags)?;
@@ -87,8 +87,9 @@ impl Unpacker<'_> {
     }
 }
 
-/// Removes from a directory what new entries would inherit. It gets all its attributes once it is complete.
-pub(super) fn soften(directory: &Node) -> io::Result<()> {
+/// Makes a directory writable, and removes the attributes that new entries would inherit. All attributes are set again
+/// once the directory is complete.
+pub(super) fn clear_attributes(directory: &Node) -> io::Result<()> {
     properties::unlock(directory)?;
     directory.set_flags(Flags::empty())?;
     clear_xattrs(directory)?;

@@ -1,4 +1,4 @@
-//! The parts of a stream: its only one as it is, or several in pieces with their length.
+//! Framing of native streams. A single part is sent unframed; several parts are sent in length-prefixed pieces.
 
 use std::io;
 
@@ -46,7 +46,7 @@ pub(super) struct Input<'a> {
 }
 
 impl Input<'_> {
-    /// Reads some bytes of the present part; none at its end.
+    /// Reads some bytes of the current part. Returns 0 at its end.
     pub(super) async fn read(&mut self, into: &mut [u8]) -> io::Result<usize> {
         let mut most = into.len();
         if self.in_pieces {
@@ -70,7 +70,7 @@ impl Input<'_> {
         Ok(got)
     }
 
-    /// Gives the present part, which begins with `head`, to a program. Returns whether it has read everything.
+    /// Writes `head` and the rest of the current part to a program. Returns whether the program has read everything.
     pub(super) async fn give(
         &mut self,
         head: &[u8],

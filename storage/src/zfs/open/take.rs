@@ -1,5 +1,5 @@
-//! Taking over a pool whose state directory has gone. Its zpool is named after that directory, and gets the name that it would
-//! have had here.
+//! Takes over a pool whose state directory was lost. The zpool is named after that directory, and is renamed to match
+//! this one.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -9,14 +9,14 @@ use basalt_model::PoolName;
 use super::{POOL, PoolSetup, STATE_DIR, argv, parse, state_id};
 use crate::{Error, StorageHost, zpool};
 
-/// Makes the pool this state directory's.
+/// Transfers the pool to this state directory.
 pub(crate) async fn take(host: &StorageHost, name: &PoolName, config: &BTreeMap<String, String>) -> Result<(), Error> {
     let setup = PoolSetup::start(host, name, config).await?;
     if let Some(vdev) = setup.storage.vdev() {
-        let there = zpool::name_on(vdev).map_err(|error| setup.io("read label", error))?;
-        let there = there.ok_or_else(|| Error::not_found(format!("a zpool on {}", vdev.display())))?;
-        if there != setup.storage.zpool {
-            setup.rename(vdev, &there).await?;
+        let old_name = zpool::name_on(vdev).map_err(|error| setup.io("read label", error))?;
+        let old_name = old_name.ok_or_else(|| Error::not_found(format!("a zpool on {}", vdev.display())))?;
+        if old_name != setup.storage.zpool {
+            setup.rename(vdev, &old_name).await?;
         }
     }
     if !setup.find().await? {
@@ -27,22 +27,22 @@ pub(crate) async fn take(host: &StorageHost, name: &PoolName, config: &BTreeMap<
 }
 
 impl PoolSetup {
-    /// Imports a zpool under its new name. It is still there under the old one if the host was not booted since. One that is
-    /// not free keeps its name, which others may know it by.
-    async fn rename(&self, vdev: &Path, there: &str) -> Result<(), Error> {
+    /// Imports the zpool `old_name` under its new name. It may still be imported under the old name if the host has not
+    /// rebooted. A zpool that is in use or belongs to another pool keeps its name.
+    async fn rename(&self, vdev: &Path, old_name: &str) -> Result<(), Error> {
         self.storage.link(vdev).map_err(|error| self.io("prepare import", error))?;
-        let was_imported = self.zfs.exists(there).await?;
+        let was_imported = self.zfs.exists(old_name).await?;
         if !was_imported {
-            self.import(there, None).await?;
+            self.import(old_name, None).await?;
         }
-        let found = self.zfs.get(there, &[STATE_DIR, POOL]).await?;
-        let found = found.ok_or_else(|| Error::not_found(format!("zpool {there}")));
+        let found = self.zfs.get(old_name, &[STATE_DIR, POOL]).await?;
+        let found = found.ok_or_else(|| Error::not_found(format!("zpool {old_name}")));
         let verdict = found.and_then(|found| self.check_free(&found));
         if verdict.is_ok() || !was_imported {
-            self.zfs.run("export zpool", argv::export_pool(there)).await?;
+            self.zfs.run("export zpool", argv::export_pool(old_name)).await?;
         }
         verdict?;
-        self.import(there, Some(&self.storage.zpool)).await.map(drop)
+        self.import(old_name, Some(&self.storage.zpool)).await.map(drop)
     }
 
     /// Refuses another pool, and one that another agent uses.

@@ -21,11 +21,11 @@ fn setup(directory: &Path, source: &str) -> (PoolSetup, Arc<ScriptedRunner>) {
         storage.source = Source::Device(directory.join(source));
         storage.import = directory.join("disks/fast.import");
     }
-    let memory = Memory::new(&host, &name, storage.vdev().unwrap());
+    let location = LocationRecord::new(&host, &name, storage.vdev().unwrap());
     let names = Names { root: ZPOOL.into(), mounts: host.pool_dir(&name) };
     let zfs = Zfs { flavour: Flavour::Kernel, runner: runner.clone(), names, place: "pool fast".into() };
     let owner = Owner { member: "n1".into(), state_dir: text(directory), pool: "fast".into() };
-    (PoolSetup { zfs, storage, owner, memory }, runner)
+    (PoolSetup { zfs, storage, owner, location }, runner)
 }
 
 /// Writes the beginning of a label whose only entry is the name of the zpool.
@@ -90,7 +90,7 @@ async fn a_disk_is_found_under_another_name_but_a_clone_is_not() {
     label(&at("by-id/clone"), ZPOOL);
     std::os::unix::fs::symlink("../sdb", at("by-id/ours")).unwrap();
     assert_eq!(imported().await, at("sdb"));
-    setup.memory.keep().unwrap();
+    setup.location.keep().unwrap();
     setup.storage.remember_disk(directory.path()).unwrap();
 
     std::fs::rename(at("sdb"), at("sdc")).unwrap();
@@ -103,7 +103,7 @@ async fn a_disk_is_found_under_another_name_but_a_clone_is_not() {
         setup.storage.remember_disk(directory.path()).unwrap();
         assert_eq!(imported().await, at("by-id/ours"), "a disk with {other} has its former name");
     }
-    setup.memory.forget().unwrap();
+    setup.location.forget().unwrap();
     setup.storage.remove().unwrap();
     assert_eq!(std::fs::read_dir(at("disks")).unwrap().count(), 0);
 }

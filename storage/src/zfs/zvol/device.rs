@@ -25,7 +25,7 @@ pub(super) fn is_ready(name: &str) -> io::Result<bool> {
     is_device_of(&link(name), name)
 }
 
-/// Has udev make the link again. It loses links when zvols change their names in quick succession.
+/// Asks udev to recreate the link of a zvol. udev loses links when zvols are renamed in quick succession.
 pub(super) fn announce(name: &str) -> io::Result<()> {
     for entry in std::fs::read_dir("/sys/block")?.flatten() {
         let device = entry.file_name();
@@ -47,7 +47,7 @@ fn is_device_of(path: &Path, name: &str) -> io::Result<bool> {
     // SAFETY: this operation writes at most 256 bytes, the size of the buffer.
     let found: [u8; NAME] = match unsafe { ioctl::ioctl(&device, Getter::<GET_NAME, [u8; NAME]>::new()) } {
         Ok(found) => found,
-        // It leads to another kind of device.
+        // The device is not a zvol.
         Err(Errno::NOTTY) => return Ok(false),
         Err(error) => return Err(error.into()),
     };

@@ -146,7 +146,14 @@ impl Host {
         tokio::spawn(basalt_api::serve_tls(public, slot, Router::new(), Limits::within(1024), shutdown.token()));
         let peers = Arc::new(PeerClient::new(Arc::clone(&member), self.supervisor.clone()));
         peers.identify(tls::client_config(&identity)?);
-        tokio::spawn(heartbeat::run(Arc::clone(&member), peers, Arc::default(), Default::default(), shutdown.clone()));
+        tokio::spawn(heartbeat::run(
+            Arc::clone(&member),
+            peers,
+            Arc::default(),
+            Arc::default(),
+            Arc::default(),
+            shutdown.clone(),
+        ));
 
         propose(&*member, Command::Member(MemberCommand::Announce { id: me, announcement: announcement.into() })).await;
         let name = PoolName::new("default")?;

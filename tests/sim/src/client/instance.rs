@@ -106,7 +106,7 @@ pub(super) fn relocate(world: &mut World, at: NodeId) {
 /// The source of a new instance: often another instance.
 fn origin(world: &mut World, at: NodeId) -> Origin {
     let made: Vec<InstanceId> =
-        world.nodes[&at].replica.state.instances.values().filter(|i| i.made()).map(|i| i.id).collect();
+        world.nodes[&at].replica.state.instances.values().filter(|i| i.has_root_volume()).map(|i| i.id).collect();
     let source = world.pick(&made).filter(|_| world.chance(25));
     let Some(source) = source else {
         return if world.chance(30) { Origin::Image(fingerprint(world.rng.random_range(0..8))) } else { Origin::Empty };

@@ -63,7 +63,7 @@ pub(crate) struct Grant {
     permission: Vec<String>,
 }
 
-fn all() -> Path {
+fn groups_path() -> Path {
     Path::of("auth/groups")
 }
 
@@ -71,7 +71,7 @@ pub(super) async fn run(context: &Context, command: Command) -> Result<()> {
     let client = context.client()?;
     match command {
         Command::List { output } => {
-            let groups: Vec<Group> = client.get(all().with("recursion", "1")).await?;
+            let groups: Vec<Group> = client.get(groups_path().with("recursion", "1")).await?;
             output.list(&groups, || table(&groups))
         }
         Command::Create { name, role, description } => {
@@ -80,34 +80,36 @@ pub(super) async fn run(context: &Context, command: Command) -> Result<()> {
             let permission = role.map(|role| Permission::new(project, &role));
             let granted = permission.as_ref().map_or_else(|| "no role".to_owned(), describe);
             let group = Group { name, description, permissions: permission.into_iter().collect(), ..Group::default() };
-            client.apply(Method::POST, all(), Some(&group)).await?;
+            client.apply(Method::POST, groups_path(), Some(&group)).await?;
             context.say(format!("Created group {}, with {granted}", group.name))
         }
-        Command::Show { name } => output::print(&output::yaml(&client.get::<Group>(all().segment(&name)).await?)?),
+        Command::Show { name } => {
+            output::print(&output::yaml(&client.get::<Group>(groups_path().segment(&name)).await?)?)
+        }
         Command::Edit { name } => {
-            let now = client.get_tagged::<Group>(all().segment(&name)).await?;
-            let Group { description, permissions, .. } = now.value.clone();
+            let current = client.get_tagged::<Group>(groups_path().segment(&name)).await?;
+            let Group { description, permissions, .. } = current.value.clone();
             let wanted =
-                crate::edit::edit(&GroupPut { description, permissions }, &now.value, context.editor.as_deref())?;
-            Ok(client.replace(all().segment(&name), &wanted, now.etag.as_deref()).await?)
+                crate::edit::edit(&GroupPut { description, permissions }, &current.value, context.editor.as_deref())?;
+            Ok(client.replace(groups_path().segment(&name), &wanted, current.etag.as_deref()).await?)
         }
         Command::Rename { name, new_name } => {
-            Ok(client.apply(Method::POST, all().segment(&name), Some(&Rename { name: new_name })).await?)
+            Ok(client.apply(Method::POST, groups_path().segment(&name), Some(&Rename { name: new_name })).await?)
         }
         Command::Delete { name } => {
-            client.apply(Method::DELETE, all().segment(&name), None::<&()>).await?;
+            client.apply(Method::DELETE, groups_path().segment(&name), None::<&()>).await?;
             context.say(format!("Deleted group {name}"))
         }
         Command::Permission(Change::Add(Grant { group, permission })) => {
             let added = GroupPut { permissions: vec![parse(context, &permission)?], ..GroupPut::default() };
-            Ok(client.apply(Method::PATCH, all().segment(&group), Some(&added)).await?)
+            Ok(client.apply(Method::PATCH, groups_path().segment(&group), Some(&added)).await?)
         }
         Command::Permission(Change::Remove(Grant { group, permission })) => {
             let removed = parse(context, &permission)?;
-            let mut now = client.get_tagged::<GroupPut>(all().segment(&group)).await?;
-            ensure!(now.value.permissions.contains(&removed), "group {group} does not have {}", describe(&removed));
-            now.value.permissions.retain(|permission| *permission != removed);
-            Ok(client.replace(all().segment(&group), &now.value, now.etag.as_deref()).await?)
+            let mut current = client.get_tagged::<GroupPut>(groups_path().segment(&group)).await?;
+            ensure!(current.value.permissions.contains(&removed), "group {group} does not have {}", describe(&removed));
+            current.value.permissions.retain(|permission| *permission != removed);
+            Ok(client.replace(groups_path().segment(&group), &current.value, current.etag.as_deref()).await?)
         }
     }
 }

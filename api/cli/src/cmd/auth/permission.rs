@@ -25,18 +25,18 @@ pub(super) async fn run(context: &Context, Command::List { output }: Command) ->
     output.list(&all, || {
         let mut table = Table::new(["ON", "ROLE", "GROUPS"]);
         for PermissionInfo { permission, groups } in &all {
-            table.row([place(permission), permission.entitlement.clone(), groups.join("\n")]);
+            table.row([scope_text(permission), permission.entitlement.clone(), groups.join("\n")]);
         }
         table
     })
 }
 
-fn place(permission: &Permission) -> String {
+fn scope_text(permission: &Permission) -> String {
     permission.project().map_or_else(|| "the server".to_owned(), |project| format!("project {project}"))
 }
 
 pub(super) fn describe(permission: &Permission) -> String {
-    format!("{} on {}", permission.entitlement, place(permission))
+    format!("{} on {}", permission.entitlement, scope_text(permission))
 }
 
 /// Parses `server ROLE` or `project NAME ROLE`.

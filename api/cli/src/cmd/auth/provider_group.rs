@@ -48,7 +48,7 @@ pub(crate) enum Change {
     Remove { name: String, group: String },
 }
 
-fn all() -> Path {
+fn mappings_path() -> Path {
     Path::of("auth/identity-provider-groups")
 }
 
@@ -56,7 +56,7 @@ pub(super) async fn run(context: &Context, command: Command) -> Result<()> {
     let client = context.client()?;
     match command {
         Command::List { output } => {
-            let mappings: Vec<ProviderGroup> = client.get(all().with("recursion", "1")).await?;
+            let mappings: Vec<ProviderGroup> = client.get(mappings_path().with("recursion", "1")).await?;
             output.list(&mappings, || {
                 let mut table = Table::new(["NAME", "GROUPS"]);
                 mappings.iter().for_each(|mapping| table.row([&mapping.name, &mapping.groups.join("\n")]));
@@ -64,28 +64,28 @@ pub(super) async fn run(context: &Context, command: Command) -> Result<()> {
             })
         }
         Command::Create { name, groups } => {
-            client.apply(Method::POST, all(), Some(&ProviderGroup { name: name.clone(), groups })).await?;
+            client.apply(Method::POST, mappings_path(), Some(&ProviderGroup { name: name.clone(), groups })).await?;
             context.say(format!("Created identity provider group {name}"))
         }
         Command::Show { name } => {
-            output::print(&output::yaml(&client.get::<ProviderGroup>(all().segment(&name)).await?)?)
+            output::print(&output::yaml(&client.get::<ProviderGroup>(mappings_path().segment(&name)).await?)?)
         }
         Command::Rename { name, new_name } => {
-            Ok(client.apply(Method::POST, all().segment(&name), Some(&Rename { name: new_name })).await?)
+            Ok(client.apply(Method::POST, mappings_path().segment(&name), Some(&Rename { name: new_name })).await?)
         }
         Command::Delete { name } => {
-            client.apply(Method::DELETE, all().segment(&name), None::<&()>).await?;
+            client.apply(Method::DELETE, mappings_path().segment(&name), None::<&()>).await?;
             context.say(format!("Deleted identity provider group {name}"))
         }
         Command::Group(Change::Add { name, group }) => {
             let added = ProviderGroup { groups: vec![group], ..ProviderGroup::default() };
-            Ok(client.apply(Method::PATCH, all().segment(&name), Some(&added)).await?)
+            Ok(client.apply(Method::PATCH, mappings_path().segment(&name), Some(&added)).await?)
         }
         Command::Group(Change::Remove { name, group }) => {
-            let mut now = client.get_tagged::<ProviderGroup>(all().segment(&name)).await?;
-            ensure!(now.value.groups.contains(&group), "{name} is not mapped to group {group}");
-            now.value.groups.retain(|other| *other != group);
-            Ok(client.replace(all().segment(&name), &now.value, now.etag.as_deref()).await?)
+            let mut current = client.get_tagged::<ProviderGroup>(mappings_path().segment(&name)).await?;
+            ensure!(current.value.groups.contains(&group), "{name} is not mapped to group {group}");
+            current.value.groups.retain(|other| *other != group);
+            Ok(client.replace(mappings_path().segment(&name), &current.value, current.etag.as_deref()).await?)
         }
     }
 }

@@ -13,39 +13,43 @@ use basalt_types::backup_target::StoredBackup;
 
 /// Type of the backups of storage volumes.
 const VOLUME: &str = "custom";
-/// Digits at the end of the id of a series that stand for it. Those at its beginning are a time.
-const DIGITS: usize = 8;
+/// Number of trailing characters that abbreviate a series ID. The leading characters are a timestamp.
+const SERIES_SUFFIX_LENGTH: usize = 8;
 
 /// The backups of a target, oldest first.
 pub(super) struct Names<'a> {
     all: &'a [StoredBackup],
-    /// The qualified names for each project and subject.
-    meanings: BTreeMap<(&'a str, String), BTreeSet<String>>,
+    /// For each project and source name, the qualified names that it can refer to.
+    qualified_names: BTreeMap<(&'a str, String), BTreeSet<String>>,
 }
 
 impl<'a> Names<'a> {
     pub(super) fn of(all: &'a [StoredBackup]) -> Self {
-        let mut meanings = BTreeMap::<_, BTreeSet<String>>::new();
+        let mut qualified_names = BTreeMap::<_, BTreeSet<String>>::new();
         for backup in all {
-            meanings.entry((backup.project.as_str(), subject(backup))).or_default().insert(qualified(backup));
+            qualified_names
+                .entry((backup.project.as_str(), source_name(backup)))
+                .or_default()
+                .insert(qualified_name(backup));
         }
-        Names { all, meanings }
+        Names { all, qualified_names }
     }
 
     /// Returns the name of a backup, with the member only where that is needed.
     pub(super) fn label(&self, backup: &'a StoredBackup) -> String {
-        let meanings = self.meanings.get(&(backup.project.as_str(), subject(backup)));
-        let is_shared = meanings.is_some_and(|meanings| meanings.len() > 1);
-        format!("{}/{}", if is_shared { qualified(backup) } else { subject(backup) }, time(backup))
+        let qualified_names = self.qualified_names.get(&(backup.project.as_str(), source_name(backup)));
+        let is_shared = qualified_names.is_some_and(|qualified_names| qualified_names.len() > 1);
+        format!("{}/{}", if is_shared { qualified_name(backup) } else { source_name(backup) }, time(backup))
     }
 
-    /// Returns the backup with this name, or else the newest one of what has the name.
+    /// Returns the backup with this name, or else the newest backup of the instance or volume with this name.
     pub(super) fn newest(&self, name: &str, project: &str) -> Result<&'a StoredBackup> {
-        let mut named = self.all.iter().filter(|backup| is_of(backup, name) || is_called(backup, name)).peekable();
-        let holds =
+        let mut named =
+            self.all.iter().filter(|backup| is_backup_of(backup, name) || has_backup_name(backup, name)).peekable();
+        let contains_volume =
             |backup: &&StoredBackup| backup.volumes.iter().any(|one| format!("{}/{}", one.pool, one.name) == name);
         if named.peek().is_none()
-            && let Some(StoredBackup { name: instance, .. }) = self.all.iter().rfind(holds)
+            && let Some(StoredBackup { name: instance, .. }) = self.all.iter().rfind(contains_volume)
         {
             bail!("{name} is in the backups of instance {instance}: restore it with `{instance} --volume {name}`");
         }
@@ -54,41 +58,41 @@ impl<'a> Names<'a> {
 
     /// Returns the backup with this name.
     pub(super) fn exact(&self, name: &str, project: &str) -> Result<&'a StoredBackup> {
-        if !self.all.iter().any(|backup| is_called(backup, name))
-            && let Ok(newest) = choose(self.all.iter().filter(|backup| is_of(backup, name)), name, project)
+        if !self.all.iter().any(|backup| has_backup_name(backup, name))
+            && let Ok(newest) = choose(self.all.iter().filter(|backup| is_backup_of(backup, name)), name, project)
         {
             let example = self.label(newest);
             bail!("{name} is not the ID of a backup: specify one from `basalt backup list`, such as {example}");
         }
-        choose(self.all.iter().filter(|backup| is_called(backup, name)), name, project)
+        choose(self.all.iter().filter(|backup| has_backup_name(backup, name)), name, project)
     }
 }
 
 /// Whether a backup is of the instance or volume with this name.
-pub(super) fn is_of(backup: &StoredBackup, name: &str) -> bool {
-    subject(backup) == name || qualified(backup) == name
+pub(super) fn is_backup_of(backup: &StoredBackup, name: &str) -> bool {
+    source_name(backup) == name || qualified_name(backup) == name
 }
 
-fn is_called(backup: &StoredBackup, name: &str) -> bool {
-    backup.id == name || name.rsplit_once('/').is_some_and(|(of, at)| at == time(backup) && is_of(backup, of))
+fn has_backup_name(backup: &StoredBackup, name: &str) -> bool {
+    backup.id == name || name.rsplit_once('/').is_some_and(|(of, at)| at == time(backup) && is_backup_of(backup, of))
 }
 
-/// What a backup is of.
-fn subject(backup: &StoredBackup) -> String {
+/// Returns the name of the backed-up object: `INSTANCE` or `POOL/VOLUME`.
+fn source_name(backup: &StoredBackup) -> String {
     match backup.kind.as_str() {
         VOLUME => format!("{}/{}", backup.pool, backup.name),
         _ => backup.name.clone(),
     }
 }
 
-/// The same with the member of a volume, or with its series if the member is not known. A member has one volume of a name at a
-/// time, and a project one instance: several series with this name follow each other.
-fn qualified(backup: &StoredBackup) -> String {
-    let series = backup.series.get(backup.series.len().saturating_sub(DIGITS)..).unwrap_or_default();
+/// Returns the source name, for a volume with `@MEMBER`, or with `@SERIES` if the member is unknown. This name
+/// identifies one object at a time within a project, so several series that share it are consecutive.
+fn qualified_name(backup: &StoredBackup) -> String {
+    let series = backup.series.get(backup.series.len().saturating_sub(SERIES_SUFFIX_LENGTH)..).unwrap_or_default();
     match (backup.kind.as_str(), backup.location.as_str()) {
-        (VOLUME, "") => format!("{}@{series}", subject(backup)),
-        (VOLUME, member) => format!("{}@{member}", subject(backup)),
-        _ => subject(backup),
+        (VOLUME, "") => format!("{}@{series}", source_name(backup)),
+        (VOLUME, member) => format!("{}@{member}", source_name(backup)),
+        _ => source_name(backup),
     }
 }
 
@@ -109,7 +113,7 @@ fn choose<'a>(named: impl Iterator<Item = &'a StoredBackup>, name: &str, project
     if named.iter().any(|backup| backup.project != newest.project) {
         bail!("several projects have backups of {name}: choose one with --project");
     }
-    let volumes: BTreeSet<String> = named.iter().map(|backup| qualified(backup)).collect();
+    let volumes: BTreeSet<String> = named.iter().map(|backup| qualified_name(backup)).collect();
     if volumes.len() > 1 {
         let volumes = Vec::from_iter(volumes).join(", ");
         bail!("{name} matches several volumes: specify one of {volumes}, or a backup as shown by `basalt backup list`");

@@ -1,4 +1,4 @@
-//! The end of `basalt cluster evacuate` and `restore`: what has happened to each instance.
+//! Reports the result of `basalt cluster evacuate` and `restore` for each instance.
 
 use anyhow::{Context as _, Result};
 use basalt_types::migration::{Guest, Plan};
@@ -12,11 +12,12 @@ use crate::table::Table;
 pub(super) async fn follow(
     context: &Context,
     operation: &Operation,
-    [doing, done]: [String; 2],
+    activity: &str,
+    done: &str,
     output: Output,
 ) -> Result<()> {
     let client = context.client()?;
-    let (last, outcome) = match context.follow(&client, operation, &doing).await {
+    let (last, outcome) = match context.follow(&client, operation, activity).await {
         Ok(ended) => (Some(ended), context.say(done)),
         Err(error) => (client.operation(&operation.id).await.ok(), Err(error)),
     };
@@ -28,7 +29,7 @@ pub(super) async fn follow(
             let mut table = Table::new(["INSTANCE", "PROJECT", "FROM", "TO", "RESULT", "WHY"]);
             for result in &results {
                 let why = result.obstacles.join("\n");
-                table.row([&result.instance, &result.project, &result.from, &result.to, text(result), &why]);
+                table.row([&result.instance, &result.project, &result.from, &result.to, result_text(result), &why]);
             }
             table
         })?;
@@ -36,7 +37,7 @@ pub(super) async fn follow(
     outcome
 }
 
-fn text(result: &Plan) -> &'static str {
+fn result_text(result: &Plan) -> &'static str {
     match (result.to.is_empty(), result.guest) {
         (false, Guest::Runs) => "moved while running",
         (false, Guest::Restarts) => "moved and restarted",

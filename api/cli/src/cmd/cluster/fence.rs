@@ -46,13 +46,13 @@ fn list(mut plans: Vec<Plan>, output: Output) -> Result<()> {
         let mut table = Table::new(["INSTANCE", "PROJECT", "TO", "GUEST", "WHY"]);
         for plan in &plans {
             let why = plan.obstacles.join("\n");
-            table.row([&plan.instance, &plan.project, &plan.to, fate(plan), &why]);
+            table.row([&plan.instance, &plan.project, &plan.to, planned_action(plan), &why]);
         }
         table
     })
 }
 
-fn fate(plan: &Plan) -> &'static str {
+fn planned_action(plan: &Plan) -> &'static str {
     match (plan.to.is_empty(), plan.guest) {
         (true, _) => "stays down",
         (false, Guest::Runs | Guest::Restarts | Guest::Stops) => "starts there",

@@ -67,12 +67,12 @@ pub(super) async fn run(context: &Context, command: Command) -> Result<()> {
         }
         Command::Show { name } => output::print(&output::yaml(&client.group(&name).await?.value)?),
         Command::Edit { name } => {
-            let now = client.group(&name).await?;
-            let group = now.value.clone();
+            let current = client.group(&name).await?;
+            let group = current.value.clone();
             let editable =
                 GroupPut { description: Some(group.description), members: Some(group.members), config: group.config };
-            let wanted = crate::edit::edit(&editable, &now.value, context.editor.as_deref())?;
-            Ok(client.replace_group(&name, &wanted, now.etag.as_deref()).await?)
+            let wanted = crate::edit::edit(&editable, &current.value, context.editor.as_deref())?;
+            Ok(client.replace_group(&name, &wanted, current.etag.as_deref()).await?)
         }
         Command::Rename { name, new_name } => {
             let path = Path::of("cluster/groups").segment(&name);

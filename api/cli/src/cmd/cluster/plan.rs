@@ -40,7 +40,16 @@ pub(crate) fn list(mut plans: Vec<Plan>, output: Output) -> Result<()> {
             let partial = if plan.size_is_fallback { " (root disk only)" } else { "" };
             let size = plan.size.map(|size| output::bytes(size) + partial).unwrap_or_default();
             let why = plan.obstacles.join("\n");
-            table.row([&plan.instance, &plan.project, &plan.from, &plan.to, fate(plan), &downtime, &size, &why]);
+            table.row([
+                &plan.instance,
+                &plan.project,
+                &plan.from,
+                &plan.to,
+                planned_action(plan),
+                &downtime,
+                &size,
+                &why,
+            ]);
         }
         table
     })
@@ -61,7 +70,7 @@ pub(crate) fn show(plan: Plan, format: Option<Format>) -> Result<()> {
     reason.map_or(Ok(()), output::line)
 }
 
-fn fate(plan: &Plan) -> &'static str {
+fn planned_action(plan: &Plan) -> &'static str {
     match (plan.to.is_empty(), plan.guest) {
         (false, Guest::Runs) => "moves while it runs",
         (false, Guest::Restarts) => "moves and restarts",

@@ -15,12 +15,12 @@ use crate::{output, terminal};
 
 /// The viewers of one protocol.
 struct Viewers {
-    /// The best one first, each with what its argument has before the address.
+    /// Programs in order of preference, each with the prefix of its address argument.
     programs: &'static [(&'static str, &'static str)],
-    /// What an address has before the path of a socket, and before a host.
+    /// Address prefixes for a Unix socket and for a TCP port.
     unix: &'static str,
     tcp: &'static str,
-    /// What to say if none is installed.
+    /// Message to print if no viewer is installed.
     advice: &'static str,
 }
 
@@ -33,7 +33,7 @@ fn viewers(protocol: ScreenProtocol) -> Viewers {
             advice: "No viewer is installed (apt-get install virt-viewer). Open this address with another SPICE viewer:",
         },
         ScreenProtocol::Vnc => Viewers {
-            // Other programs called `vncviewer` take no socket.
+            // Other programs called `vncviewer` cannot connect to a Unix socket.
             programs: &[("xtigervncviewer", "")],
             unix: "",
             tcp: "vnc://",
@@ -43,23 +43,22 @@ fn viewers(protocol: ScreenProtocol) -> Viewers {
     }
 }
 
-/// Offers the screen on a port of this computer, until the viewer there has left, the guest stops, or another user takes
-/// over.
-pub(super) async fn offer(screen: Screen, protocol: ScreenProtocol, port: u16) -> Result<()> {
+/// Serves the screen on a loopback port until the viewer disconnects, the guest stops, or another user takes over.
+pub(super) async fn serve_on_port(screen: Screen, protocol: ScreenProtocol, port: u16) -> Result<()> {
     let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, port)).await;
     let listener = listener.with_context(|| format!("cannot listen on port {port}"))?;
     output::note("Open this address with a viewer:");
     output::line(format!("{}{}", viewers(protocol).tcp, listener.local_addr()?))?;
     tokio::select! {
         served = Box::pin(screen.serve_port(&listener)) => Ok(served?),
-        ended = terminal::end_is_wanted() => ended,
+        ended = terminal::termination_signal() => ended,
     }
 }
 
 /// Shows the screen until the user closes the viewer, the guest stops, or another user takes over.
 pub(super) async fn show(screen: Screen, protocol: ScreenProtocol) -> Result<()> {
     let Viewers { programs, unix, advice, .. } = viewers(protocol);
-    let directory = Directory::new()?;
+    let directory = PrivateDirectory::new()?;
     let socket = directory.0.join("screen");
     let listener = UnixListener::bind(&socket).with_context(|| format!("cannot listen on {}", socket.display()))?;
     let address = format!("{unix}{}", socket.display());
@@ -79,11 +78,11 @@ pub(super) async fn show(screen: Screen, protocol: ScreenProtocol) -> Result<()>
     tokio::select! {
         served = Box::pin(screen.serve(&listener)) => Ok(served?),
         closed = closed => closed,
-        ended = terminal::end_is_wanted() => ended,
+        ended = terminal::termination_signal() => ended,
     }
 }
 
-/// Starts the first viewer that is installed. It ends when it is dropped.
+/// Starts the first viewer that is installed. Dropping the `Child` kills it.
 #[allow(clippy::disallowed_methods, reason = "a viewer runs on the user's desktop and is not a host command")]
 fn start(programs: &[(&'static str, &str)], address: &str) -> Result<Option<(&'static str, Child)>> {
     for &(program, option) in programs {
@@ -98,9 +97,9 @@ fn start(programs: &[(&'static str, &str)], address: &str) -> Result<Option<(&'s
 }
 
 /// A temporary directory that only this user can enter, removed on drop.
-struct Directory(PathBuf);
+struct PrivateDirectory(PathBuf);
 
-impl Directory {
+impl PrivateDirectory {
     fn new() -> Result<Self> {
         let stamp = time::OffsetDateTime::now_utc().unix_timestamp_nanos();
         let path = std::env::temp_dir().join(format!("basalt-{}-{stamp}", std::process::id()));
@@ -109,7 +108,7 @@ impl Directory {
     }
 }
 
-impl Drop for Directory {
+impl Drop for PrivateDirectory {
     fn drop(&mut self) {
         // A leftover in the directory for temporary files does no harm.
         let _ = std::fs::remove_dir_all(&self.0);

@@ -12,21 +12,21 @@ use crate::context::Context;
 use crate::progress;
 
 /// The volume with the virtio drivers for Windows.
-const DRIVERS: &str = "virtio-win";
-/// The location of volumes when there is a single member.
-const NOWHERE: &str = "none";
+const DRIVERS_VOLUME: &str = "virtio-win";
+/// The location that the API reports for volumes when there is a single member.
+const NO_LOCATION: &str = "none";
 
 /// An ISO volume.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Cd {
     pub(super) pool: String,
     pub(super) name: String,
-    /// `None` if the cluster has only one.
+    /// `None` if the cluster has only one member.
     pub(super) member: Option<String>,
 }
 
 impl Cd {
-    /// The keys of its device.
+    /// Returns the keys of a disk device that attaches this volume.
     pub(super) fn device(&self) -> Map {
         let keys = [("type", "disk"), ("pool", self.pool.as_str()), ("source", self.name.as_str())];
         keys.into_iter().map(|(key, value)| (key.to_owned(), value.to_owned())).collect()
@@ -38,7 +38,7 @@ impl Cd {
 pub(super) struct IsoVolumes {
     /// Volumes in the VM's pool come first.
     all: Vec<Cd>,
-    /// `None` is any member.
+    /// `None` allows any member.
     members: Option<Vec<String>>,
 }
 
@@ -49,7 +49,7 @@ impl IsoVolumes {
         for Pool { name: pool, .. } in client.list::<Pool>().await? {
             let isos = client.volumes(&pool, false).await?.into_iter().filter(|volume| volume.content_type == "iso");
             all.extend(isos.map(|volume| {
-                let member = Some(volume.location).filter(|member| !member.is_empty() && member != NOWHERE);
+                let member = Some(volume.location).filter(|member| !member.is_empty() && member != NO_LOCATION);
                 Cd { pool: pool.clone(), name: volume.name, member }
             }));
         }
@@ -71,26 +71,26 @@ impl IsoVolumes {
         self.all.iter().filter(move |cd| cd.name == name && self.is_usable(cd))
     }
 
-    /// The drivers for Windows, on the member of the `setup` if there is one.
+    /// Returns the Windows driver volume. If there is a `setup` CD, it must be on the same member.
     pub(super) fn drivers(&self, setup: Option<&Cd>) -> Option<&Cd> {
-        let is_beside = |cd: &&Cd| {
+        let is_on_same_member = |cd: &&Cd| {
             setup.and_then(|setup| setup.member.as_ref()).is_none_or(|member| cd.member.as_ref() == Some(member))
         };
-        self.usable(DRIVERS).find(is_beside)
+        self.usable(DRIVERS_VOLUME).find(is_on_same_member)
     }
 
-    /// Explains how a VM in this pool gets the drivers, if [`Self::drivers`] has none.
+    /// Explains how to add the drivers to a VM in this pool, for when [`Self::drivers`] finds none.
     pub(super) fn advice(&self, pool: &str, setup: Option<&Cd>) -> String {
         let member = setup.and_then(|setup| setup.member.as_ref()).or_else(|| self.members.as_ref()?.first());
         let target = member.map(|member| format!(" --target {member}")).unwrap_or_default();
         format!(
-            "Windows is faster with the virtio drivers, but the VM's member has no ISO volume {DRIVERS}. Import \
-             it with `basalt storage volume import {pool} {DRIVERS}.iso{target}`, then attach it with `basalt \
-             config device add NAME drivers disk pool={pool} source={DRIVERS} io.bus=usb`"
+            "Windows is faster with the virtio drivers, but the VM's member has no ISO volume {DRIVERS_VOLUME}. Import \
+             it with `basalt storage volume import {pool} {DRIVERS_VOLUME}.iso{target}`, then attach it with `basalt \
+             config device add NAME drivers disk pool={pool} source={DRIVERS_VOLUME} io.bus=usb`"
         )
     }
 
-    /// Finds a volume; if several members have one of this name and `wants_drivers`, one that is beside those.
+    /// Finds a volume by name. With `wants_drivers`, prefers a member that also has the driver volume.
     pub(super) fn find(&self, name: &str, wants_drivers: bool) -> Result<Cd> {
         let lacks_drivers = |cd: &&Cd| wants_drivers && self.drivers(Some(cd)).is_none();
         if let Some(found) = self.usable(name).min_by_key(lacks_drivers) {
@@ -109,21 +109,22 @@ impl IsoVolumes {
         }
     }
 
-    /// The volume to create from a file: next to the drivers if `wants_drivers`. Without a member, it goes to the one
-    /// that handles the request.
-    fn place(&self, file: &FilePath, pool: &str, wants_drivers: bool) -> Result<Cd> {
+    /// Chooses the name and member of the volume for a file. With `wants_drivers`, prefers the member that has the
+    /// driver volume. If no member is chosen, the member that handles the request gets the volume.
+    fn plan_volume(&self, file: &FilePath, pool: &str, wants_drivers: bool) -> Result<Cd> {
         let name = file.file_stem().and_then(|name| name.to_str());
         let name = name.context("cannot derive a volume name from the file name")?;
-        // Only its name is known, so it is not taken for the file.
+        // An existing volume of this name may have other content, so it is not reused.
         if self.usable(name).next().is_some() {
             bail!("ISO volume {name} already exists: use it with --iso {name}, or delete it first");
         }
-        let beside = self.drivers(None).filter(|_| wants_drivers).and_then(|drivers| drivers.member.as_ref());
-        let member = beside.or_else(|| self.members.as_ref()?.first()).cloned();
+        let drivers = if wants_drivers { self.drivers(None) } else { None };
+        let drivers_member = drivers.and_then(|drivers| drivers.member.as_ref());
+        let member = drivers_member.or_else(|| self.members.as_ref()?.first()).cloned();
         Ok(Cd { pool: pool.to_owned(), name: name.to_owned(), member })
     }
 
-    /// Makes a volume of a file.
+    /// Uploads a file as a new ISO volume.
     pub(super) async fn upload(
         &self,
         context: &Context,
@@ -131,10 +132,10 @@ impl IsoVolumes {
         pool: &str,
         wants_drivers: bool,
     ) -> Result<Cd> {
-        let cd = self.place(file, pool, wants_drivers)?;
+        let cd = self.plan_volume(file, pool, wants_drivers)?;
         let client = context.client()?.at(cd.member.as_deref());
-        let (bar, feed) = progress::transfer("Sending");
-        let started = Box::pin(client.upload_iso(pool, &cd.name, file, feed)).await;
+        let (bar, on_progress) = progress::transfer("Sending");
+        let started = Box::pin(client.upload_iso(pool, &cd.name, file, on_progress)).await;
         bar.finish_and_clear();
         context.follow(&client, &started?, &format!("Creating {}", cd.name)).await?;
         context.say(format!("Created storage volume {}", cd.name))?;
@@ -151,7 +152,7 @@ mod tests {
     }
 
     fn isos(members: &[&str]) -> IsoVolumes {
-        let all = vec![cd("win", "n1"), cd("win", "n2"), cd(DRIVERS, "n2"), cd("old", "n3")];
+        let all = vec![cd("win", "n1"), cd("win", "n2"), cd(DRIVERS_VOLUME, "n2"), cd("old", "n3")];
         let members = (!members.is_empty()).then(|| members.iter().map(|member| (*member).to_owned()).collect());
         IsoVolumes { all, members }
     }
@@ -172,7 +173,7 @@ mod tests {
 
     #[test]
     fn a_file_goes_where_the_vm_will_be() {
-        let place = |members, file: &str, windows| isos(members).place(FilePath::new(file), "default", windows);
+        let place = |members, file: &str, windows| isos(members).plan_volume(FilePath::new(file), "default", windows);
         assert_eq!(place(&[], "/tmp/new.iso", true).unwrap(), cd("new", "n2"));
         assert_eq!(place(&[], "new.iso", false).unwrap().member, None);
         assert_eq!(place(&["n3"], "win.iso", true).unwrap(), cd("win", "n3"));

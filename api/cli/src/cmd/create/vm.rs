@@ -1,4 +1,4 @@
-//! What `--iso` and `--windows` add to a new virtual machine. Whatever the user or a profile says, stays.
+//! Keys and devices that `--iso` and `--windows` add to a new VM. Settings of the user or a profile take precedence.
 
 use std::path::Path;
 
@@ -10,38 +10,38 @@ use basalt_types::{Devices, Map};
 use super::cds::{Cd, IsoVolumes};
 use crate::context::Context;
 
-/// The key by which members know the system of a guest.
-pub(super) const SYSTEM: &str = "image.os";
-/// The least that Windows 11 asks for.
-const LIMITS: [(&str, &str); 2] = [("limits.cpu", "2"), ("limits.memory", "4GiB")];
-const DISK: &str = "64GiB";
+/// The key that names the guest's operating system.
+pub(super) const OS_KEY: &str = "image.os";
+/// The minimum requirements of Windows 11.
+const WINDOWS_LIMITS: [(&str, &str); 2] = [("limits.cpu", "2"), ("limits.memory", "4GiB")];
+const WINDOWS_DISK_SIZE: &str = "64GiB";
 
-/// What the user wants beyond an ordinary VM.
+/// The options that need additional keys and devices.
 #[derive(Debug)]
 pub(super) struct Extras {
     /// An ISO volume, or a file.
     pub(super) iso: Option<String>,
-    /// What the system is called, if it is Windows.
+    /// The value for `image.os`, if the guest is Windows.
     pub(super) windows: Option<String>,
     /// A member, or @GROUP.
     pub(super) target: Option<String>,
 }
 
-/// What the user has to know once it is clear whether there is a VM.
+/// Warnings for the user. Which one is printed depends on whether the VM is created.
 #[derive(Debug, Default)]
 pub(super) struct Notes {
-    /// The volume that was made of a file.
+    /// The volume that was uploaded from a file.
     uploaded: Option<String>,
-    /// How the VM NAME gets its missing drivers.
+    /// Instructions for adding the missing drivers, with `NAME` as a placeholder for the VM.
     advice: Option<String>,
 }
 
 impl Notes {
-    /// Returns the warning for a VM that was created with this name, or for none.
+    /// Returns the warning to print. `created` is the name of the VM, or `None` if its creation failed.
     pub(super) fn warning(self, created: Option<&str>) -> Option<String> {
         match created {
             Some(name) => self.advice.map(|advice| advice.replace(" NAME ", &format!(" {name} "))),
-            // It may have taken long to send.
+            // The volume is kept, because the upload may have taken a long time.
             None => {
                 self.uploaded.map(|volume| format!("the ISO volume {volume} is kept: try again with --iso {volume}"))
             }
@@ -49,8 +49,8 @@ impl Notes {
     }
 }
 
-/// Adds the extras to a request. A file is uploaded.
-pub(super) async fn equip(context: &Context, wanted: &mut Post, extras: &Extras) -> Result<Notes> {
+/// Adds the keys and devices for `extras` to a request, and uploads the ISO file if there is one.
+pub(super) async fn add_extras(context: &Context, wanted: &mut Post, extras: &Extras) -> Result<Notes> {
     let Extras { iso, windows, target } = extras;
     let is_windows = windows.is_some();
     let client = context.client()?;
@@ -75,12 +75,14 @@ pub(super) async fn equip(context: &Context, wanted: &mut Post, extras: &Extras)
     };
     if let Some(setup) = &setup {
         // At equal priority the root disk comes first: while it is empty, the firmware falls back to the CD.
-        insert(wanted, "setup", setup, is_windows).entry("boot.priority".to_owned()).or_insert_with(|| "0".to_owned());
+        add_cd_drive(wanted, "setup", setup, is_windows)
+            .entry("boot.priority".to_owned())
+            .or_insert_with(|| "0".to_owned());
     }
     if let Some(system) = windows {
-        suit_windows(wanted, &inherited, system);
+        configure_for_windows(wanted, &inherited, system);
         match isos.drivers(setup.as_ref()) {
-            Some(drivers) => _ = insert(wanted, "drivers", drivers, true),
+            Some(drivers) => _ = add_cd_drive(wanted, "drivers", drivers, true),
             None => notes.advice = Some(isos.advice(&pool, setup.as_ref())),
         }
     }
@@ -96,43 +98,45 @@ fn root(devices: &Devices) -> Option<(&String, &Map)> {
     devices.iter().find(|(_, keys)| keys.get("path").is_some_and(|path| path == "/"))
 }
 
-fn fill(map: &mut Map, pairs: &[(&str, &str)]) {
+fn set_defaults(map: &mut Map, pairs: &[(&str, &str)]) {
     for (key, value) in pairs {
         map.entry((*key).to_owned()).or_insert_with(|| (*value).to_owned());
     }
 }
 
 /// Adds a drive with a CD, and returns its keys.
-fn insert<'a>(wanted: &'a mut Post, name: &str, cd: &Cd, is_windows: bool) -> &'a mut Map {
+fn add_cd_drive<'a>(wanted: &'a mut Post, name: &str, cd: &Cd, is_windows: bool) -> &'a mut Map {
     let keys = wanted.devices.entry(name.to_owned()).or_default();
     *keys = cd.device().into_iter().chain(std::mem::take(keys)).collect();
     if is_windows {
-        // Its setup has no virtio drivers.
-        fill(keys, &[("io.bus", "usb")]);
+        // Windows Setup has no virtio drivers.
+        set_defaults(keys, &[("io.bus", "usb")]);
     }
     keys
 }
 
-fn suit_windows(wanted: &mut Post, inherited: &Profile, system: &str) {
-    fill(&mut wanted.config, &[(SYSTEM, system)]);
-    // The member sets the limits of a type only where there are none.
+fn configure_for_windows(wanted: &mut Post, inherited: &Profile, system: &str) {
+    set_defaults(&mut wanted.config, &[(OS_KEY, system)]);
+    // The server applies the limits of an instance type only to unset keys, so these defaults would override it.
     for limit in
-        LIMITS.iter().filter(|(key, _)| wanted.instance_type.is_empty() && !inherited.config.contains_key(*key))
+        WINDOWS_LIMITS.iter().filter(|(key, _)| wanted.instance_type.is_empty() && !inherited.config.contains_key(*key))
     {
-        fill(&mut wanted.config, &[*limit]);
+        set_defaults(&mut wanted.config, &[*limit]);
     }
     let all = devices(wanted, inherited);
-    // The system of an image has the virtio drivers, and starts only from the bus that it was installed on.
+    // Only for new installations: an image has the virtio drivers, and boots only from the bus that it was installed
+    // on.
     if wanted.source.kind == "none" {
         let nics = all.iter().filter(|(_, keys)| keys.get("type").is_some_and(|kind| kind == "nic"));
         let nics = nics.map(|nic| (nic, &[("io.bus", "e1000e")][..]));
-        for ((name, keys), more) in nics.chain(root(&all).map(|root| (root, &[("io.bus", "sata"), ("size", DISK)][..])))
+        for ((name, keys), more) in
+            nics.chain(root(&all).map(|root| (root, &[("io.bus", "sata"), ("size", WINDOWS_DISK_SIZE)][..])))
         {
-            fill(wanted.devices.entry(name.clone()).or_insert_with(|| keys.clone()), more);
+            set_defaults(wanted.devices.entry(name.clone()).or_insert_with(|| keys.clone()), more);
         }
     }
     if !all.values().any(|keys| keys.get("type").is_some_and(|kind| kind == "tpm")) {
-        fill(wanted.devices.entry("tpm".to_owned()).or_default(), &[("type", "tpm")]);
+        set_defaults(wanted.devices.entry("tpm".to_owned()).or_default(), &[("type", "tpm")]);
     }
 }
 
@@ -145,7 +149,7 @@ mod tests {
     fn suited(wanted: Value, config: &Value) -> Post {
         let profile = json!({"config": config, "devices": {"disk": {"type": "disk", "path": "/", "pool": "p"}}});
         let mut wanted = serde_json::from_value(wanted).unwrap();
-        suit_windows(&mut wanted, &serde_json::from_value(profile).unwrap(), "Windows");
+        configure_for_windows(&mut wanted, &serde_json::from_value(profile).unwrap(), "Windows");
         wanted
     }
 

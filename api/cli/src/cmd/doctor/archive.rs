@@ -15,7 +15,7 @@ use time::macros::format_description;
 const NAME: &str = "basalt-support";
 
 /// Returns the path of the archive for the file or directory that the user has named.
-pub(super) fn place(given: &Path) -> Result<PathBuf> {
+pub(super) fn output_path(given: &Path) -> Result<PathBuf> {
     ensure!(given != Path::new("-"), "the archive cannot be written to standard output: name a file");
     let now = OffsetDateTime::now_utc().format(format_description!("[year][month][day]-[hour][minute][second]"))?;
     let file = if given.is_dir() { given.join(format!("{NAME}-{now}.tar.gz")) } else { given.to_owned() };
@@ -23,10 +23,10 @@ pub(super) fn place(given: &Path) -> Result<PathBuf> {
     Ok(file)
 }
 
-/// Writes a new file that only its owner can read. It gets its name once it is complete.
+/// Writes a new file that only its owner can read. The file appears atomically.
 pub(super) fn write(file: &Path, bundle: &Bundle) -> Result<()> {
     let directory = file.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."));
-    let written = packed(bundle).and_then(|bytes| {
+    let written = build_archive(bundle).and_then(|bytes| {
         let mut temporary = NamedTempFile::new_in(directory)?;
         temporary.write_all(&bytes)?;
         temporary.as_file().sync_all()?;
@@ -35,7 +35,7 @@ pub(super) fn write(file: &Path, bundle: &Bundle) -> Result<()> {
     written.with_context(|| format!("cannot write {}", file.display()))
 }
 
-fn packed(bundle: &Bundle) -> io::Result<Vec<u8>> {
+fn build_archive(bundle: &Bundle) -> io::Result<Vec<u8>> {
     let own = [
         ("report.txt", bundle.checkup.text()),
         ("findings.json", serde_json::to_string_pretty(&bundle.checkup)? + "\n"),
@@ -48,7 +48,7 @@ fn packed(bundle: &Bundle) -> io::Result<Vec<u8>> {
         header.set_size(text.len() as u64);
         header.set_mode(0o600);
         header.set_mtime(OffsetDateTime::now_utc().unix_timestamp().unsigned_abs());
-        // This refuses names with `..`.
+        // `append_data` refuses names that contain `..`.
         archive.append_data(&mut header, format!("{NAME}/{name}"), text.as_bytes())?;
     }
     archive.into_inner()?.finish()
@@ -61,11 +61,11 @@ mod tests {
     #[test]
     fn a_failure_leaves_the_directory_as_it_was() {
         let directory = tempfile::tempdir().unwrap();
-        let file = place(directory.path()).unwrap();
+        let file = output_path(directory.path()).unwrap();
         let escaping = Bundle { files: [("../x".to_owned(), String::new())].into(), ..Bundle::default() };
         assert!(write(&file, &escaping).is_err() && !file.exists());
         std::fs::write(&file, "mine").unwrap();
-        assert!(place(&file).unwrap_err().to_string().contains("exists already"));
+        assert!(output_path(&file).unwrap_err().to_string().contains("exists already"));
         assert!(write(&file, &Bundle::default()).is_err());
         assert_eq!(std::fs::read_to_string(&file).unwrap(), "mine");
         assert_eq!(std::fs::read_dir(directory.path()).unwrap().count(), 1);

@@ -10,8 +10,8 @@ use std::task::{Context, Poll};
 use tempfile::NamedTempFile;
 use tokio::io::AsyncWrite;
 
-/// The smallest hole.
-const BLOCK: usize = 4096;
+/// Size of the smallest run of zeros that is written as a hole.
+const HOLE_SIZE: usize = 4096;
 
 /// A temporary file beside its target, in which zeros become holes. Dropping it removes it.
 pub(super) struct LocalFile {
@@ -28,14 +28,14 @@ impl LocalFile {
     }
 
     fn append(&mut self, bytes: &[u8]) -> io::Result<()> {
-        let to_boundary = (self.length.wrapping_neg() % BLOCK as u64) as usize;
+        let to_boundary = (self.length.wrapping_neg() % HOLE_SIZE as u64) as usize;
         let (head, rest) = bytes.split_at(to_boundary.min(bytes.len()));
         let write =
             |start: usize, end: usize| self.file.as_file().write_all_at(&bytes[start..end], self.length + start as u64);
         let mut start = 0;
         let mut end = 0;
-        for block in std::iter::once(head).chain(rest.chunks(BLOCK)) {
-            if *block == [0; BLOCK][..block.len()] {
+        for block in std::iter::once(head).chain(rest.chunks(HOLE_SIZE)) {
+            if *block == [0; HOLE_SIZE][..block.len()] {
                 write(start, end)?;
                 start = end + block.len();
             }
@@ -64,7 +64,7 @@ impl LocalFile {
     }
 }
 
-/// Writes block: the command has no other work meanwhile.
+/// Writes are blocking, which is acceptable because the command has no other work meanwhile.
 impl AsyncWrite for LocalFile {
     fn poll_write(self: Pin<&mut Self>, _: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
         Poll::Ready(self.get_mut().append(bytes).map(|()| bytes.len()))
@@ -88,9 +88,9 @@ mod tests {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("file");
         let mut content = vec![0; 4 << 20];
-        content[BLOCK - 1..3 * BLOCK + 1].fill(1);
+        content[HOLE_SIZE - 1..3 * HOLE_SIZE + 1].fill(1);
         content[1 << 20] = 2;
-        for size in [1000, BLOCK, 70_001, content.len()] {
+        for size in [1000, HOLE_SIZE, 70_001, content.len()] {
             let mut file = LocalFile::beside(&path).unwrap();
             for piece in content.chunks(size) {
                 file.append(piece).unwrap();

@@ -40,11 +40,12 @@ pub(crate) async fn pull(
             if target == "-" {
                 let (source, found) = source.open(client, links).await?;
                 let Content::File(content) = found.content else { bail!("{source} is not a regular file") };
-                explain(&source, content.write_to(tokio::io::stdout(), Box::new(|_, _| {})).await)?;
+                explain_backup_error(&source, content.write_to(tokio::io::stdout(), Box::new(|_, _| {})).await)?;
                 continue;
             }
-            let to = if into { target_path.join(last(&source.path)?) } else { target_path.to_owned() };
-            skipped += tree(context, client, source.open(client, links).await?, &to, directories.recursive).await?;
+            let to = if into { target_path.join(last_component(&source.path)?) } else { target_path.to_owned() };
+            let (source, found) = source.open(client, links).await?;
+            skipped += pull_tree(context, client, source, found, &to, directories.recursive).await?;
         }
         if skipped > 0 {
             bail!("skipped {skipped} of the files; all others were copied");
@@ -58,8 +59,9 @@ pub(crate) async fn pull(
     }
 }
 
-/// A member that finds damage in the middle of a file can only close the connection.
-fn explain(from: &Place, copied: Result<(), Error>) -> Result<()> {
+/// Explains a transport error during a pull from a backup: a member that finds damage in the middle of a file can only
+/// close the connection.
+fn explain_backup_error(from: &Place, copied: Result<(), Error>) -> Result<()> {
     if matches!((&from.tree, &copied), (Tree::Backup { .. }, Err(Error::Transport { .. }))) {
         bail!(
             "{from} is incomplete: the connection failed or the backup is damaged. Check it with `basalt backup verify`"
@@ -68,7 +70,7 @@ fn explain(from: &Place, copied: Result<(), Error>) -> Result<()> {
     Ok(copied?)
 }
 
-fn last(path: &str) -> Result<&str> {
+fn last_component(path: &str) -> Result<&str> {
     let name = path.trim_end_matches('/').rsplit('/').next().unwrap_or_default();
     if is_file_name(name) { Ok(name) } else { bail!("{path:?} has no file name: give the full path of the target") }
 }
@@ -78,11 +80,13 @@ fn is_file_name(name: &str) -> bool {
     !name.is_empty() && name != "." && name != ".." && !name.contains('/') && file_name::decode(name).is_some()
 }
 
-/// Returns the number of entries that the member refused, such as sockets, or that have disappeared.
-async fn tree(
+/// Copies a file or a directory tree. Returns the number of skipped entries: those that the member refused, such as
+/// sockets, and those that have disappeared.
+async fn pull_tree(
     context: &Context,
     client: &Client,
-    (from, found): (Place, RemoteFile),
+    from: Place,
+    found: RemoteFile,
     to: &Path,
     recursive: bool,
 ) -> Result<usize> {
@@ -111,14 +115,17 @@ async fn tree(
                 directories.push((to.clone(), found.mode));
                 let names: BTreeSet<String> = names.into_iter().collect();
                 for name in names.into_iter().rev() {
-                    let Some(local) = file_name::decode(&name).filter(|_| is_file_name(&name)) else {
+                    let local = if is_file_name(&name) { file_name::decode(&name) } else { None };
+                    let Some(local) = local else {
                         bail!("{from} contains the invalid file name {name:?}");
                     };
                     open.push((from.join(&name), to.join(OsStr::from_bytes(&local))));
                 }
             }
             Content::Symlink(target) => make_link(&target, &to).with_context(writing)?,
-            Content::File(content) => file(context, &from, content, &to, found.mode).await.with_context(writing)?,
+            Content::File(content) => {
+                pull_file(context, &from, content, &to, found.mode).await.with_context(writing)?
+            }
         }
     }
     for (directory, mode) in directories.into_iter().rev() {
@@ -143,22 +150,22 @@ fn make_directory(path: &Path) -> io::Result<()> {
             let mode = fs::metadata(path)?.permissions().mode();
             if mode & 0o200 == 0 { fs::set_permissions(path, PermissionsExt::from_mode(mode | 0o200)) } else { Ok(()) }
         }
-        made => made,
+        created => created,
     }
 }
 
-async fn file(context: &Context, from: &Place, content: Download, to: &Path, mode: u32) -> Result<()> {
-    let (bar, feed) = progress::transfer(&from.to_string());
-    let feed: basalt_client::Progress = if context.is_quiet() { Box::new(|_, _| {}) } else { feed };
+async fn pull_file(context: &Context, from: &Place, content: Download, to: &Path, mode: u32) -> Result<()> {
+    let (bar, on_progress) = progress::transfer(&from.to_string());
+    let on_progress: basalt_client::Progress = if context.is_quiet() { Box::new(|_, _| {}) } else { on_progress };
     let copy = async {
         let old = to.symlink_metadata().ok();
         if old.as_ref().is_some_and(|old| !old.is_file()) {
-            // A device or pipe is written to as it is. A symlink is refused: it may come from the guest.
+            // Write directly to a device or pipe. Refuse a symlink, because it may come from the guest.
             let out = tokio::fs::OpenOptions::new().write(true).custom_flags(nix::libc::O_NOFOLLOW).open(to).await?;
-            return explain(from, content.write_to(out, feed).await);
+            return explain_backup_error(from, content.write_to(out, on_progress).await);
         }
         let mut out = LocalFile::beside(to)?;
-        explain(from, content.write_to(&mut out, feed).await)?;
+        explain_backup_error(from, content.write_to(&mut out, on_progress).await)?;
         Ok(out.finish(to, mode, old.as_ref())?)
     };
     let copied = copy.await;
@@ -175,8 +182,8 @@ mod tests {
         for bad in ["", ".", "..", "a/b", "/etc", "x\0"] {
             assert!(!is_file_name(bad), "{bad:?}");
         }
-        assert_eq!(last("/srv/tree/").unwrap(), "tree");
-        assert!(last("/").is_err());
+        assert_eq!(last_component("/srv/tree/").unwrap(), "tree");
+        assert!(last_component("/").is_err());
         let directory = tempfile::tempdir().unwrap();
         let link = directory.path().join("link");
         symlink("/", &link).unwrap();

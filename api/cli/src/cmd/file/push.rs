@@ -33,18 +33,18 @@ pub(crate) async fn push(
             continue;
         }
         let source = Path::new(source);
-        let name = own_name(source)?;
+        let name = local_file_name(source)?;
         let to = if into { target.join(&name) } else { target.clone() };
         if source.is_dir() && !directories.recursive {
             bail!("{} is a directory: add --recursive", source.display());
         }
-        tree(context, client, source, &to, set.into()).await?;
+        push_tree(context, client, source, &to, set.into()).await?;
     }
     Ok(())
 }
 
 /// The file name of a path; for paths such as `.`, the name of the directory.
-fn own_name(path: &Path) -> Result<String> {
+fn local_file_name(path: &Path) -> Result<String> {
     let whole = path.canonicalize().with_context(|| format!("cannot read {}", path.display()))?;
     let name = path.file_name().or_else(|| whole.file_name()).and_then(|name| name.to_str());
     Ok(name.with_context(|| format!("the name of {} is not valid UTF-8", path.display()))?.to_owned())
@@ -74,16 +74,16 @@ pub(super) async fn make_directories(client: &Client, tree: &Tree, path: &str) -
 }
 
 /// Copies a file, or a directory and then its content. Permissions are those of the local files, unless `set` has others.
-async fn tree(context: &Context, client: &Client, from: &Path, to: &Place, set: Attributes) -> Result<()> {
+async fn push_tree(context: &Context, client: &Client, from: &Path, to: &Place, set: Attributes) -> Result<()> {
     // Follow a symlink on the command line, but copy symlinks inside of directories as such.
     let whole = from.canonicalize().with_context(|| format!("cannot read {}", from.display()))?;
     let mut open = vec![(whole, to.clone())];
     while let Some((from, to)) = open.pop() {
         let reading = || format!("cannot read {}", from.display());
-        let facts = fs::symlink_metadata(&from).with_context(reading)?;
-        let with = Attributes { mode: set.mode.or(Some(facts.permissions().mode() & 0o7777)), ..set };
-        if facts.is_dir() {
-            write(client, &to, with, Source::Directory).await?;
+        let metadata = fs::symlink_metadata(&from).with_context(reading)?;
+        let attributes = Attributes { mode: set.mode.or(Some(metadata.permissions().mode() & 0o7777)), ..set };
+        if metadata.is_dir() {
+            write(client, &to, attributes, Source::Directory).await?;
             let mut entries: Vec<PathBuf> =
                 fs::read_dir(&from).with_context(reading)?.map(|e| e.map(|e| e.path())).collect::<Result<_, _>>()?;
             entries.sort();
@@ -91,22 +91,22 @@ async fn tree(context: &Context, client: &Client, from: &Path, to: &Place, set: 
                 let inner = to.join(&file_name::encode(entry.file_name().unwrap_or_default().as_encoded_bytes()));
                 open.push((entry, inner));
             }
-        } else if facts.is_symlink() {
+        } else if metadata.is_symlink() {
             let target = fs::read_link(&from).with_context(reading)?;
             let target = target.into_os_string().into_encoded_bytes();
             write(client, &to, Attributes::default(), Source::Symlink(target)).await?;
         } else {
-            file(context, client, &from, &to, with).await?;
+            push_file(context, client, &from, &to, attributes).await?;
         }
     }
     Ok(())
 }
 
-async fn file(context: &Context, client: &Client, from: &Path, to: &Place, with: Attributes) -> Result<()> {
-    let (bar, feed) = progress::transfer(&to.to_string());
-    let feed: basalt_client::Progress = if context.is_quiet() { Box::new(|_, _| {}) } else { feed };
-    let new = NewFile { attributes: with, source: Source::File(from.to_owned()) };
-    let sent = client.write_file(&to.tree, &to.path, new, feed).await;
+async fn push_file(context: &Context, client: &Client, from: &Path, to: &Place, attributes: Attributes) -> Result<()> {
+    let (bar, on_progress) = progress::transfer(&to.to_string());
+    let on_progress: basalt_client::Progress = if context.is_quiet() { Box::new(|_, _| {}) } else { on_progress };
+    let new = NewFile { attributes, source: Source::File(from.to_owned()) };
+    let sent = client.write_file(&to.tree, &to.path, new, on_progress).await;
     bar.finish_and_clear();
     Ok(sent?)
 }

@@ -13,21 +13,21 @@ pub(super) async fn export(client: &Client, fingerprint: &str, target: &Path) ->
     let name = target.file_name().and_then(|name| name.to_str());
     let name = if target.is_dir() { None } else { Some(name.context("the name of the file is not valid UTF-8")?) };
     let place = |proposed: &str, part: Option<usize>| match name {
-        Some(name) => named(target, name, proposed, part),
+        Some(name) => file_path(target, name, proposed, part),
         None => target.join(proposed),
     };
-    let (bar, feed) = progress::transfer("Exporting");
+    let (bar, on_progress) = progress::transfer("Exporting");
     // A download that is dropped leaves no files.
     let files = tokio::select! {
-        files = Box::pin(client.download_image(fingerprint, place, feed)) => files.map_err(anyhow::Error::from),
-        ended = terminal::end_is_wanted() => ended.and_then(|()| bail!("interrupted: nothing was exported")),
+        files = Box::pin(client.download_image(fingerprint, place, on_progress)) => files.map_err(anyhow::Error::from),
+        ended = terminal::termination_signal() => ended.and_then(|()| bail!("interrupted: nothing was exported")),
     };
     bar.finish_and_clear();
     files
 }
 
-/// The path of a file: `part` is its number if there are several.
-fn named(target: &Path, name: &str, proposed: &str, part: Option<usize>) -> PathBuf {
+/// Returns the path for a downloaded file. `part` is its index if the image has several files.
+fn file_path(target: &Path, name: &str, proposed: &str, part: Option<usize>) -> PathBuf {
     let ending = proposed.split_once('.').map_or("", |(_, ending)| ending);
     match part {
         None if !ending.is_empty() && !name.ends_with(&format!(".{ending}")) => {
@@ -44,13 +44,13 @@ mod tests {
 
     #[test]
     fn files_are_named_as_wanted() {
-        let named = |target: &str, proposed: &str, part| {
+        let file_path = |target: &str, proposed: &str, part| {
             let name = Path::new(target).file_name().unwrap().to_str().unwrap();
-            named(Path::new(target), name, proposed, part).display().to_string()
+            file_path(Path::new(target), name, proposed, part).display().to_string()
         };
-        assert_eq!(named("/x/web", "ab12.tar.xz", None), "/x/web.tar.xz");
-        assert_eq!(named("/x/web.tar.xz", "ab12.tar.xz", None), "/x/web.tar.xz");
-        assert_eq!(named("web", "ab12.tar.xz", Some(0)), "web");
-        assert_eq!(named("web", "ab12.squashfs", Some(1)), "web.root");
+        assert_eq!(file_path("/x/web", "ab12.tar.xz", None), "/x/web.tar.xz");
+        assert_eq!(file_path("/x/web.tar.xz", "ab12.tar.xz", None), "/x/web.tar.xz");
+        assert_eq!(file_path("web", "ab12.tar.xz", Some(0)), "web");
+        assert_eq!(file_path("web", "ab12.squashfs", Some(1)), "web.root");
     }
 }

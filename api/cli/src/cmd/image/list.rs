@@ -44,15 +44,15 @@ fn aliases(image: &Image) -> impl Iterator<Item = &str> {
 }
 
 pub(super) async fn list(context: &Context, args: &List) -> Result<()> {
-    let usual = if args.all_projects { "eLfpdatsu" } else { "Lfpdatsu" };
-    let columns = chosen(COLUMNS, args.columns.as_deref().unwrap_or(usual), "image list")?;
+    let default_columns = if args.all_projects { "eLfpdatsu" } else { "Lfpdatsu" };
+    let columns = chosen(COLUMNS, args.columns.as_deref().unwrap_or(default_columns), "image list")?;
     let remotes = context.conf.remotes()?;
     let mut images = match server_url(&remotes, &context.remote_name(&remotes)) {
         Some(server) => {
             let cluster = context.at_remote(remotes.default.as_deref().unwrap_or(LOCAL));
             cluster.client()?.remote_images(server).await?
         }
-        None if args.all_projects => context.client()?.images_of_all().await?,
+        None if args.all_projects => context.client()?.images_of_all_projects().await?,
         None => context.client()?.images(None).await?,
     };
     images.retain(|image| args.filters.iter().all(|filter| matches(image, filter)));

@@ -50,8 +50,8 @@ fn split(text: &str) -> Option<(&str, &str)> {
     text.split_once(':').filter(|(remote, _)| !remote.is_empty() && !remote.contains('/'))
 }
 
-/// The name of an image without the current cluster before it.
-pub(crate) fn in_current<'a>(context: &Context, text: &'a str) -> Result<&'a str> {
+/// Removes the `REMOTE:` prefix from an image name if it names the current cluster.
+pub(crate) fn strip_current_remote<'a>(context: &Context, text: &'a str) -> Result<&'a str> {
     let Some((remote, name)) = split(text) else { return Ok(text) };
     Ok(if remote == context.remote_name(&context.conf.remotes()?) { name } else { text })
 }
@@ -59,12 +59,12 @@ pub(crate) fn in_current<'a>(context: &Context, text: &'a str) -> Result<&'a str
 /// Finds the image `remote:name`; `None` when `text` has no remote and so names an image of the current cluster.
 pub(crate) async fn find(context: &Context, text: &str, vm: bool) -> Result<Option<RemoteImage>> {
     let remotes = context.conf.remotes()?;
-    let Some((remote, name)) = split(text).filter(|(remote, _)| remotes.know(remote)) else { return Ok(None) };
-    if let Some(remote_image) = of_server(&remotes, remote, name, vm) {
+    let Some((remote, name)) = split(text).filter(|(remote, _)| remotes.contains(remote)) else { return Ok(None) };
+    if let Some(remote_image) = find_on_server(&remotes, remote, name, vm) {
         return Ok(Some(remote_image));
     }
     let client = context.conf.connect(Some(remote))?;
-    of_cluster(&client, remote, name, vm).await.map(Some)
+    find_in_cluster(&client, remote, name, vm).await.map(Some)
 }
 
 /// The fields that all downloads have in common.
@@ -88,14 +88,14 @@ pub(super) fn server_url<'a>(remotes: &'a Remotes, remote: &str) -> Option<&'a s
 }
 
 /// The image `name` of an image server; `None` when the remote is a cluster.
-fn of_server(remotes: &Remotes, remote: &str, name: &str, vm: bool) -> Option<RemoteImage> {
+fn find_on_server(remotes: &Remotes, remote: &str, name: &str, vm: bool) -> Option<RemoteImage> {
     let server = server_url(remotes, remote)?.to_owned();
     let source = PostSource { server, protocol: SIMPLESTREAMS.to_owned(), alias: name.to_owned(), ..pull_source(vm) };
     Some(RemoteImage { source, image: None })
 }
 
 /// The image `name` of a cluster, in the client's project.
-async fn of_cluster(client: &Client, remote: &str, name: &str, vm: bool) -> Result<RemoteImage> {
+async fn find_in_cluster(client: &Client, remote: &str, name: &str, vm: bool) -> Result<RemoteImage> {
     let mut source = pull_source(vm);
     let image = super::find(client, name).await.with_context(|| format!("remote {remote}"))?.value;
     let server = client.server().await?.value;
@@ -132,17 +132,17 @@ pub(crate) async fn copy(context: &Context, args: Copy) -> Result<()> {
     let Some((to, "")) = split(&args.to) else { bail!("{:?} is not a remote: specify it as NAME:", args.to) };
     let remotes = context.conf.remotes()?;
     let here = context.remote_name(&remotes);
-    let named = split(&args.image).filter(|(remote, _)| remotes.know(remote));
+    let named = split(&args.image).filter(|(remote, _)| remotes.contains(remote));
     let (remote, name) = named.unwrap_or((&here, args.image.as_str()));
     let there = context.at_remote(to).in_project(args.target_project.as_deref());
-    let remote_image = match of_server(&remotes, remote, name, args.vm) {
+    let remote_image = match find_on_server(&remotes, remote, name, args.vm) {
         Some(remote_image) => remote_image,
         None => {
             let from = if remote == here { context.client()? } else { context.conf.connect(Some(remote))? };
             if remote == to && from.project() == there.client()?.project() {
                 bail!("source and target are the same: use `basalt image alias create` to add an alias");
             }
-            of_cluster(&from, remote, name, args.vm).await?
+            find_in_cluster(&from, remote, name, args.vm).await?
         }
     };
     let image = remote_image.image.unwrap_or_default();
@@ -167,15 +167,15 @@ fn alias_named(name: &str) -> ImageAlias {
 }
 
 /// Lets the cluster download an image, and prints its fingerprint.
-pub(crate) async fn pull(context: &Context, post: &Post, doing: &str) -> Result<()> {
+pub(crate) async fn pull(context: &Context, post: &Post, activity: &str) -> Result<()> {
     let client = context.client()?;
     let operation = client.start(basalt_client::Method::POST, Path::of("images"), Some(post)).await?;
-    let ended = context.follow(&client, &operation, doing).await?;
+    let ended = context.follow(&client, &operation, activity).await?;
     context.say(format!("Imported {}", super::fingerprint_of(&ended)?))
 }
 
 /// The request for an image from a URL.
-pub(crate) fn by_url(url: &str, aliases: &[String], public: bool) -> Post {
+pub(crate) fn url_request(url: &str, aliases: &[String], public: bool) -> Post {
     let source =
         PostSource { kind: "url".to_owned(), mode: "pull".to_owned(), url: url.to_owned(), ..PostSource::default() };
     Post {

@@ -10,7 +10,7 @@ use basalt_types::backup_file::{AttachedVolume, Index};
 
 use crate::cmd::export::volume_prefix;
 
-/// The server takes no larger index.
+/// The largest backup index that the server accepts, in bytes.
 const MAX_INDEX: u64 = 8 << 20;
 /// The server's decoder may read further ahead than ours.
 const READ_AHEAD: u64 = 256 << 10;
@@ -25,12 +25,13 @@ pub(super) fn find(file: &Path) -> Result<Option<(ExportedFile, Vec<ExportedFile
     let directory = file.parent().filter(|parent| *parent != Path::new("")).unwrap_or(Path::new("."));
     let beside = std::fs::read_dir(directory).and_then(|all| all.map(|entry| Ok(entry?.path())).collect());
     let beside: Vec<PathBuf> = beside.with_context(|| format!("cannot look for volumes in {}", directory.display()))?;
-    let volumes: Result<Vec<_>> = index.volumes.iter().map(|volume| file_of(volume, file, &beside)).collect();
+    let volumes: Result<Vec<_>> = index.volumes.iter().map(|volume| find_volume_file(volume, file, &beside)).collect();
     Ok(Some((instance, volumes?)))
 }
 
-/// Chooses by content: the rest of the name depends on the compression, and another export may have used the same name.
-fn file_of(volume: &AttachedVolume, instance: &Path, beside: &[PathBuf]) -> Result<ExportedFile> {
+/// Finds the file of a volume by the backup ID in its index. The file name is not enough: its extension depends on the
+/// compression, and another export may have used the same name.
+fn find_volume_file(volume: &AttachedVolume, instance: &Path, beside: &[PathBuf]) -> Result<ExportedFile> {
     let prefix = volume_prefix(instance, volume);
     let is_named = |path: &&PathBuf| path.file_name().is_some_and(|name| name.to_string_lossy().starts_with(&prefix));
     let mut named = beside.iter().filter(is_named);

@@ -1,23 +1,23 @@
-//! What starts from a disk, and how, by its partition table alone.
+//! Detects the firmware and operating system of a disk from its partition table.
 
 use super::vm::Firmware;
 
 /// Number of bytes at the start of a disk that suffice for detection.
 pub(super) const HEAD: usize = 64 << 10;
 
-/// Types of partitions in a GPT, in its order of bytes.
+/// GPT partition type GUIDs, in on-disk byte order.
 const EFI_SYSTEM: [u8; 16] = *b"\x28\x73\x2a\xc1\x1f\xf8\xd2\x11\xba\x4b\x00\xa0\xc9\x3e\xc9\x3b";
 const BIOS_BOOT: [u8; 16] = *b"Hah!IdontNeedEFI";
-/// Windows makes one on each disk that it starts from by UEFI.
+/// Windows creates this partition on each UEFI boot disk.
 const MICROSOFT_RESERVED: [u8; 16] = *b"\x16\xe3\xc9\xe3\x5c\x0b\xb8\x4d\x81\x7d\xf9\x2d\xf0\x02\x15\xae";
-/// Types of partitions in an MBR, and the mark of the one that a BIOS starts.
+/// MBR partition types, and the flag of the bootable partition.
 const EFI_IN_MBR: u8 = 0xef;
 const NTFS_IN_MBR: u8 = 0x07;
 const ACTIVE: u8 = 0x80;
 
-/// The firmware that can start a disk with this beginning. A disk for both is started by UEFI.
+/// Returns the firmware that can boot a disk, given its first bytes. UEFI is preferred if both can.
 pub(super) fn firmware(head: &[u8]) -> Option<Firmware> {
-    let types = types(head);
+    let types = partition_types(head);
     if types.contains(&&EFI_SYSTEM[..]) {
         return Some(Firmware::Uefi);
     }
@@ -29,15 +29,15 @@ pub(super) fn firmware(head: &[u8]) -> Option<Firmware> {
     (has_code || types.contains(&&BIOS_BOOT[..])).then_some(Firmware::Bios)
 }
 
-/// Whether a disk with this beginning starts Windows.
+/// Whether a disk boots Windows, given its first bytes.
 pub(super) fn is_windows(head: &[u8]) -> bool {
-    let types = types(head);
-    let starts = |partition: &[u8]| partition[0] == ACTIVE && partition[4] == NTFS_IN_MBR;
+    let types = partition_types(head);
+    let is_bootable_ntfs = |partition: &[u8]| partition[0] == ACTIVE && partition[4] == NTFS_IN_MBR;
     types.contains(&&MICROSOFT_RESERVED[..])
-        || boot_record(head).is_some_and(|mbr| mbr[446..510].chunks(16).any(starts))
+        || boot_record(head).is_some_and(|mbr| mbr[446..510].chunks(16).any(is_bootable_ntfs))
 }
 
-/// Whether a file with this beginning is the image of a CD.
+/// Whether a file is an ISO 9660 image, given its first bytes.
 pub(super) fn is_cd(head: &[u8]) -> bool {
     head.get(0x8001..).is_some_and(|rest| rest.starts_with(b"CD001"))
 }
@@ -47,7 +47,7 @@ fn boot_record(head: &[u8]) -> Option<&[u8; 512]> {
 }
 
 /// The types of the partitions in a GPT, if there is one.
-fn types(head: &[u8]) -> Vec<&[u8]> {
+fn partition_types(head: &[u8]) -> Vec<&[u8]> {
     [512, 4096].into_iter().find_map(|sector| partitions(head, sector)).unwrap_or_default()
 }
 

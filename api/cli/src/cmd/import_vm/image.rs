@@ -1,4 +1,4 @@
-//! Which format a disk has, and what QEMU may open to read it.
+//! Detects the format of a disk, and restricts the files that QEMU may open to read it.
 //!
 //! A disk can reference other files as the source of its content, and QEMU follows such references anywhere. So its
 //! header is read here first, and QEMU is given each file and its format: it never has to probe. Only a multi-file VMDK
@@ -11,13 +11,13 @@ use std::path::Path;
 use anyhow::{Context as _, Result, bail, ensure};
 use serde_json::json;
 
-use super::stored::Stored;
+use super::stored::SourceFile;
 
-/// First bytes that are checked. Descriptions of disks in many files are long.
-const HEAD: u64 = 1 << 20;
+/// Number of leading bytes that are checked. The descriptor of a multi-file VMDK can be long.
+const HEADER_SIZE: u64 = 1 << 20;
 const SECTOR: u64 = 512;
-/// Beginnings of formats, and QEMU's names for these.
-const KNOWN: &[(usize, &[u8], &str)] = &[
+/// Offset, magic bytes and QEMU driver name of each format.
+const FORMAT_MAGICS: &[(usize, &[u8], &str)] = &[
     (0, b"QFI\xfb", "qcow2"),
     (0, b"KDMV", VMDK),
     (0, b"COWD", VMDK),
@@ -29,19 +29,19 @@ const KNOWN: &[(usize, &[u8], &str)] = &[
 const VMDK: &str = "vmdk";
 const VHD: &str = "vpc";
 const VHD_MAGIC: &[u8] = b"conectix";
-/// Beginnings of files that have to be unpacked first.
-const PACKED: [&[u8]; 6] =
+/// Magic bytes of compressed files, which must be unpacked first.
+const COMPRESSION_MAGICS: [&[u8]; 6] =
     [b"\x1f\x8b", b"\xfd7zXZ\0", b"\x28\xb5\x2f\xfd", b"BZh", b"PK\x03\x04", b"7z\xbc\xaf\x27\x1c"];
-/// Where a VMDK in one file says what it is based on, and how long that may be.
-const DESCRIPTOR: usize = 512;
-const DESCRIBED: usize = 20 * 512;
-const NOT_WHOLE: &str = "is a differencing disk: delete the VM's snapshots, or export the VM";
+/// Offset and maximum size of the descriptor in a single-file VMDK. It names the parent disk, if there is one.
+const DESCRIPTOR_OFFSET: usize = 512;
+const DESCRIPTOR_SIZE: usize = 20 * 512;
+const DIFFERENCING_DISK: &str = "is a differencing disk: delete the VM's snapshots, or export the VM";
 
 /// A disk that QEMU may read.
 #[derive(Debug, Clone)]
 pub(super) struct Image {
     format: &'static str,
-    file: Stored,
+    file: SourceFile,
 }
 
 impl Image {
@@ -49,13 +49,13 @@ impl Image {
     ///
     /// # Errors
     /// When the disk needs other files, or has to be unpacked first.
-    pub(super) fn new(file: Stored) -> Result<Self> {
-        let head = file.head(HEAD)?;
+    pub(super) fn new(file: SourceFile) -> Result<Self> {
+        let head = file.head(HEADER_SIZE)?;
         let check = || -> Result<&'static str> {
             let format = format(&head, &tail(&file)?)?;
             match format {
-                VMDK if head.starts_with(b"#") => pieces(&file, &String::from_utf8_lossy(&head))?,
-                VMDK => ensure!(is_whole(&head), NOT_WHOLE),
+                VMDK if head.starts_with(b"#") => check_extents(&file, &String::from_utf8_lossy(&head))?,
+                VMDK => ensure!(is_self_contained(&head), DIFFERENCING_DISK),
                 _ => {}
             }
             Ok(format)
@@ -69,11 +69,11 @@ impl Image {
         &self.file.path
     }
 
-    /// The disk in the words of QEMU, as the name of a file.
+    /// Returns the `json:` pseudo file name that specifies the disk and its format to QEMU.
     pub(super) fn for_qemu(&self) -> Result<String> {
         let path = self.path();
         let name = path.to_str().with_context(|| format!("{} has a name that is not valid UTF-8", path.display()))?;
-        let is_device = path.metadata().is_ok_and(|facts| facts.file_type().is_block_device());
+        let is_device = path.metadata().is_ok_and(|metadata| metadata.file_type().is_block_device());
         let mut file = json!({"driver": if is_device { "host_device" } else { "file" }, "filename": name});
         if let Some((offset, length)) = self.file.part {
             // Archives pad their members to whole sectors.
@@ -84,7 +84,7 @@ impl Image {
 }
 
 /// The last sector. Some disks have their header there.
-fn tail(file: &Stored) -> Result<Vec<u8>> {
+fn tail(file: &SourceFile) -> Result<Vec<u8>> {
     let mut last = Vec::new();
     let start = file.length()?.saturating_sub(SECTOR);
     let mut whole = file.open()?;
@@ -98,14 +98,14 @@ fn format(head: &[u8], tail: &[u8]) -> Result<&'static str> {
     let number =
         |at: usize| head.get(at..).and_then(|rest| rest.first_chunk()).map_or(0, |bytes| u64::from_be_bytes(*bytes));
     ensure!(
-        !PACKED.iter().any(|magic| head.starts_with(magic)),
+        !COMPRESSION_MAGICS.iter().any(|magic| head.starts_with(magic)),
         "is compressed: unpack it first, or use `basalt import` if it is the backup of an instance"
     );
     ensure!(
         !head.starts_with(b"VMA\0"),
         "is a backup in Proxmox format: unpack it on Proxmox with `vma extract FILE DIRECTORY`"
     );
-    let known = KNOWN.iter().find(|(at, magic, _)| head.get(*at..).is_some_and(|rest| rest.starts_with(magic)));
+    let known = FORMAT_MAGICS.iter().find(|(at, magic, _)| head.get(*at..).is_some_and(|rest| rest.starts_with(magic)));
     let format = match known {
         Some((_, _, format)) => *format,
         None if tail.starts_with(VHD_MAGIC) => VHD,
@@ -113,7 +113,7 @@ fn format(head: &[u8], tail: &[u8]) -> Result<&'static str> {
     };
     match format {
         "qcow2" => {
-            ensure!(number(8) == 0, NOT_WHOLE);
+            ensure!(number(8) == 0, DIFFERENCING_DISK);
             ensure!(number(32) >> 32 == 0, "is encrypted");
             // Version 2 has no features.
             ensure!(
@@ -121,41 +121,41 @@ fn format(head: &[u8], tail: &[u8]) -> Result<&'static str> {
                 "has its data in another file: convert it with qemu-img"
             );
         }
-        VHD => ensure!(tail.get(60..64).is_none_or(|kind| kind != [0, 0, 0, 4]), NOT_WHOLE),
+        VHD => ensure!(tail.get(60..64).is_none_or(|kind| kind != [0, 0, 0, 4]), DIFFERENCING_DISK),
         _ => {}
     }
     Ok(format)
 }
 
-/// Whether a VMDK in one file has a size of its own, and is based on no other.
-fn is_whole(head: &[u8]) -> bool {
+/// Whether a single-file VMDK has a nonzero capacity and no parent disk.
+fn is_self_contained(head: &[u8]) -> bool {
     const HINT: &[u8] = b"parentFileNameHint";
-    let described = head.get(DESCRIPTOR..).unwrap_or_default();
-    let described = &described[..described.len().min(DESCRIBED)];
+    let descriptor = head.get(DESCRIPTOR_OFFSET..).unwrap_or_default();
+    let descriptor = &descriptor[..descriptor.len().min(DESCRIPTOR_SIZE)];
     let is_empty = head.starts_with(b"KDMV") && head.get(12..20).is_none_or(|size| size == [0; 8]);
-    !is_empty && !described.windows(HINT.len()).any(|text| text == HINT)
+    !is_empty && !descriptor.windows(HINT.len()).any(|text| text == HINT)
 }
 
-/// Checks the files that the text of a VMDK names.
-fn pieces(file: &Stored, text: &str) -> Result<()> {
+/// Checks the extent files that a VMDK descriptor names.
+fn check_extents(file: &SourceFile, text: &str) -> Result<()> {
     ensure!(file.part.is_none(), "spans several files: unpack the archive and import the .ovf");
     let directory = file.path.parent().context("is in no directory")?;
     for line in text.lines().map(str::trim) {
         if let Some(parent) = line.strip_prefix("parentCID=") {
-            ensure!(parent.trim().eq_ignore_ascii_case("ffffffff"), NOT_WHOLE);
+            ensure!(parent.trim().eq_ignore_ascii_case("ffffffff"), DIFFERENCING_DISK);
         }
-        ensure!(!line.contains("parentFileNameHint"), NOT_WHOLE);
+        ensure!(!line.contains("parentFileNameHint"), DIFFERENCING_DISK);
         if line.split_whitespace().next() != Some("RW") || !line.contains('"') {
             continue;
         }
         let parts: Vec<&str> = line.split('"').collect();
         let [_, name, _] = parts[..] else { bail!("contains the unrecognized line {line:?}") };
-        // QEMU takes what is before a colon for a protocol.
-        let piece = Stored::beside(directory, name).filter(|_| !name.contains(':'));
-        let piece = piece.with_context(|| format!("needs the file {name:?}, which is not in the same directory"))?;
-        let head = piece.head(HEAD)?;
+        // QEMU interprets the text before a colon as a protocol.
+        let extent = if name.contains(':') { None } else { SourceFile::beside(directory, name) };
+        let extent = extent.with_context(|| format!("needs the file {name:?}, which is not in the same directory"))?;
+        let head = extent.head(HEADER_SIZE)?;
         let is_sparse = head.starts_with(b"KDMV") || head.starts_with(b"COWD");
-        ensure!(!is_sparse || is_whole(&head), NOT_WHOLE);
+        ensure!(!is_sparse || is_self_contained(&head), DIFFERENCING_DISK);
     }
     Ok(())
 }

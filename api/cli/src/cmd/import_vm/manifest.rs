@@ -1,4 +1,4 @@
-//! The checksums that come with a description: `SHA256(web-disk1.vmdk)= 0123…`, one a line.
+//! The manifest of an OVF description, with one checksum per line: `SHA256(web-disk1.vmdk)= 0123…`.
 
 use std::io::Read;
 
@@ -6,31 +6,28 @@ use anyhow::{Context as _, Result, ensure};
 use basalt_client::Progress;
 use ring::digest::{self, Algorithm};
 
-use super::stored::Stored;
+use super::stored::SourceFile;
 
 /// Bytes that are read at once.
-const CHUNK: usize = 1 << 20;
+const CHUNK_SIZE: usize = 1 << 20;
 
 /// A file and its checksum.
 #[derive(Debug)]
-pub(super) struct Sum {
+pub(super) struct Checksum {
     name: String,
-    file: Stored,
+    file: SourceFile,
     algorithm: &'static Algorithm,
     expected: String,
 }
 
-/// Reads a manifest. Of the files in it, `find` knows those that are there.
-///
-/// # Errors
-/// Names the line that is no checksum.
-pub(super) fn read(text: &str, find: impl Fn(&str) -> Option<Stored>) -> Result<Vec<Sum>> {
+/// Parses a manifest. `find` looks up a file by name; entries of files that it does not find are skipped.
+pub(super) fn read(text: &str, find: impl Fn(&str) -> Option<SourceFile>) -> Result<Vec<Checksum>> {
     let mut sums = Vec::new();
     for line in text.lines().map(str::trim).filter(|line| !line.is_empty()) {
         let (algorithm, name, expected) =
             parse(line).with_context(|| format!("{line:?} is not a recognized checksum"))?;
         if let Some(file) = find(name) {
-            sums.push(Sum { name: name.to_owned(), file, algorithm, expected: expected.to_owned() });
+            sums.push(Checksum { name: name.to_owned(), file, algorithm, expected: expected.to_owned() });
         }
     }
     Ok(sums)
@@ -50,24 +47,21 @@ fn parse(line: &str) -> Option<(&'static Algorithm, &str, &str)> {
 }
 
 /// Reads all the files and compares them with their checksums.
-///
-/// # Errors
-/// Names the file that is damaged.
-pub(super) fn verify(sums: &[Sum], mut notify: Progress) -> Result<()> {
+pub(super) fn verify(sums: &[Checksum], mut notify: Progress) -> Result<()> {
     let all = sums.iter().map(|sum| sum.file.length().unwrap_or(0)).sum();
     let mut done = 0;
-    let mut chunk = vec![0; CHUNK];
+    let mut chunk = vec![0; CHUNK_SIZE];
     for sum in sums {
         let failed = || format!("cannot read {}", sum.name);
         let mut file = sum.file.open().with_context(failed)?;
         let mut context = digest::Context::new(sum.algorithm);
         loop {
-            let got = file.read(&mut chunk).with_context(failed)?;
-            if got == 0 {
+            let length = file.read(&mut chunk).with_context(failed)?;
+            if length == 0 {
                 break;
             }
-            context.update(&chunk[..got]);
-            done += got as u64;
+            context.update(&chunk[..length]);
+            done += length as u64;
             notify(done, all);
         }
         let found: Vec<String> = context.finish().as_ref().iter().map(|byte| format!("{byte:02x}")).collect();
@@ -88,7 +82,7 @@ mod tests {
     fn files_have_their_checksums() {
         let directory = tempfile::tempdir().unwrap();
         std::fs::write(directory.path().join("a (1).ovf"), "abc").unwrap();
-        let find = |name: &str| Stored::beside(directory.path(), name);
+        let find = |name: &str| SourceFile::beside(directory.path(), name);
         let check = |text: &str| verify(&read(text, find)?, Box::new(|_, _| {}));
         let sha1 = "a9993e364706816aba3e25717850c26c9cd0d89d";
         let sha256 = "BA7816BF8F01CFEA414140DE5DAE2223B00361A396177A9CB410FF61F20015AD";

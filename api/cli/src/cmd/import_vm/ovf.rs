@@ -3,15 +3,15 @@
 //! ```text
 //!  VirtualSystem/VirtualHardwareSection/Item (a disk) ──HostResource──> DiskSection/Disk ──fileRef──> References/File
 //! ```
-//! What the standard has no words for is in extensions: `Config` of VMware, and `Vm` of VirtualBox, which is a whole
-//! description in its own format.
+//! Settings that the standard does not cover are in vendor extensions: `Config` for VMware, and `Machine` for
+//! VirtualBox, which is a complete description in VirtualBox's own format.
 
 use anyhow::{Context as _, Result, bail, ensure};
 
 use super::vm::{Bus, Disk, Firmware, Nic, Vm, mac};
 use super::xml::Element;
 
-/// Types of resources, by the numbers of the standard.
+/// `ResourceType` values of the OVF standard.
 const CPU: &str = "3";
 const MEMORY: &str = "4";
 const IDE: &str = "5";
@@ -21,8 +21,8 @@ const DVD: &str = "16";
 const DISK: &str = "17";
 /// Types that need no mention, because every VM gets its own: disk controllers, empty CD drives and the display.
 const BUILT_IN: &[&str] = &[IDE, "6", "20", CD, DVD, "24"];
-/// Devices that only some VMs have.
-const OTHERS: &[(&str, &str)] = &[
+/// Resource types that are not imported, with their descriptions for the warning.
+const OMITTED_DEVICES: &[(&str, &str)] = &[
     ("14", "a floppy drive"),
     ("21", "a serial port"),
     ("22", "a parallel port"),
@@ -35,7 +35,7 @@ const OLD_WINDOWS: &[&str] = &["windows7", "2008", "vista", "longhorn", "2003", 
 /// Reads a description.
 ///
 /// # Errors
-/// Says what is wrong with it, as the end of a sentence about the file.
+/// The error text continues a sentence that begins with the file name.
 pub(super) fn read(text: &str) -> Result<Vm> {
     let envelope = Element::parse(text)?;
     ensure!(envelope.name == "Envelope", "is not an OVF description");
@@ -49,7 +49,7 @@ pub(super) fn read(text: &str) -> Result<Vm> {
     let names = [system.text_of("Name"), system.attribute("id")];
     let name = names.into_iter().find(|name| !name.is_empty()).unwrap_or_default().to_owned();
     let mut vm = Vm { name, ..Vm::default() };
-    (vm.is_windows, vm.is_old_windows) = windows(system);
+    (vm.is_windows, vm.is_old_windows) = detect_windows(system);
     (vm.firmware, vm.secure_boot) = firmware(hardware, extension);
     let items = items(&envelope, hardware);
     for item in &items {
@@ -67,7 +67,7 @@ pub(super) fn read(text: &str) -> Result<Vm> {
             _ if model.contains("vtpm") => add_tpm(&mut vm),
             _ if model.contains("pcipassthrough") => vm.leave_out("a PCI device"),
             other if BUILT_IN.contains(&other) && !model.contains("vgpu") || model == "vmware.vmci" => {}
-            other => match OTHERS.iter().find(|(kind, _)| *kind == other) {
+            other => match OMITTED_DEVICES.iter().find(|(kind, _)| *kind == other) {
                 Some((_, name)) => vm.leave_out(*name),
                 None => vm.leave_out(format!("the device {:?} of type {other}", item.text_of("ElementName"))),
             },
@@ -78,27 +78,27 @@ pub(super) fn read(text: &str) -> Result<Vm> {
         vm.leave_out("a PCI device");
     }
     if let Some(extension) = extension {
-        extend(&mut vm, extension);
+        add_virtualbox_settings(&mut vm, extension);
     }
-    // An empty disk cannot be the one that it boots from.
+    // The boot disk comes first, and cannot be an empty disk.
     if let Some(first) = vm.disks.iter().position(|disk| !disk.source.is_empty()) {
         vm.disks[..=first].rotate_right(1);
     }
     Ok(vm)
 }
 
-/// The hardware of the usual configuration. Appliances may have others, such as a large one.
+/// Returns the hardware items of the default deployment configuration. An appliance may offer several sizes.
 fn items<'a>(envelope: &'a Element, hardware: &'a Element) -> Vec<&'a Element> {
     let sizes =
         envelope.find("DeploymentOptionSection").map(|section| section.all("Configuration").collect::<Vec<_>>());
     let sizes = sizes.unwrap_or_default();
-    let usual = sizes.iter().find(|size| flag(size.attribute("default")) == Some(true)).or(sizes.first());
-    let usual = usual.map_or("", |size| size.attribute("id"));
+    let default = sizes.iter().find(|size| parse_bool(size.attribute("default")) == Some(true)).or(sizes.first());
+    let default = default.map_or("", |size| size.attribute("id"));
     let kinds = ["Item", "StorageItem", "EthernetPortItem"];
     let all = hardware.children.iter().filter(|item| kinds.contains(&item.name.as_str()));
     all.filter(|item| {
         let sizes = item.attribute("configuration");
-        sizes.is_empty() || sizes.split_whitespace().any(|size| size == usual)
+        sizes.is_empty() || sizes.split_whitespace().any(|size| size == default)
     })
     .collect()
 }
@@ -116,13 +116,13 @@ fn firmware(hardware: &Element, extension: Option<&Element>) -> (Option<Firmware
             None => (Some(Firmware::Bios), false),
         };
     }
-    let is_signed = |name| setting(name).and_then(flag) == Some(true);
-    let is_signed = is_signed("bootOptions.efiSecureBootEnabled") || is_signed("uefi.secureBoot.enabled");
+    let secure_boot = |name| setting(name).and_then(parse_bool) == Some(true);
+    let secure_boot = secure_boot("bootOptions.efiSecureBootEnabled") || secure_boot("uefi.secureBoot.enabled");
     match setting("firmware").map(str::to_lowercase).as_deref() {
-        Some("efi") => (Some(Firmware::Uefi), is_signed),
+        Some("efi") => (Some(Firmware::Uefi), secure_boot),
         Some("bios") => (Some(Firmware::Bios), false),
-        // The disk knows.
-        Some(_) | None => (None, is_signed),
+        // The firmware is detected from the disk later.
+        Some(_) | None => (None, secure_boot),
     }
 }
 
@@ -175,11 +175,11 @@ fn bus(items: &[&Element], disk: &Element) -> Option<Bus> {
     if model.contains("ahci") || controller.text_of("ResourceType") == IDE {
         return Some(Bus::Sata);
     }
-    // `VirtualSCSI` is VMware's own.
+    // `VirtualSCSI` is VMware's paravirtual controller, not virtio.
     model.contains("virtio").then_some(Bus::VirtioScsi)
 }
 
-/// Adds the next interface, with its model if there is the same one here.
+/// Adds the next network interface, and keeps its model if Basalt supports it.
 fn add_nic(vm: &mut Vm, item: &Element, extension: Option<&Element>) {
     let network = extension.and_then(|extension| extension.find("Hardware/Network"));
     let adapters = network.into_iter().flat_map(|network| network.all("Adapter"));
@@ -187,7 +187,7 @@ fn add_nic(vm: &mut Vm, item: &Element, extension: Option<&Element>) {
     let mac = mac(item.text_of("Address")).or_else(|| mac(adapter?.attribute("MACAddress")));
     let number = (vm.nics.len() + 1).to_string();
     let network = item.text_of("Connection").to_owned();
-    if flag(item.text_of("AutomaticAllocation")) == Some(false) {
+    if parse_bool(item.text_of("AutomaticAllocation")) == Some(false) {
         return vm.add_disconnected(&number, mac, network);
     }
     let model = item.text_of("ResourceSubType");
@@ -204,8 +204,8 @@ fn add_tpm(vm: &mut Vm) {
     vm.leave_out("the keys in its TPM");
 }
 
-/// Reads a boolean of XML, in any letter case.
-fn flag(text: &str) -> Option<bool> {
+/// Parses an XML boolean, ignoring case.
+fn parse_bool(text: &str) -> Option<bool> {
     match text.to_lowercase().as_str() {
         "true" | "1" => Some(true),
         "false" | "0" => Some(false),
@@ -213,8 +213,8 @@ fn flag(text: &str) -> Option<bool> {
     }
 }
 
-/// Whether the system is Windows, and whether it is an old release of that.
-fn windows(system: &Element) -> (bool, bool) {
+/// Returns whether the guest is Windows, and whether it is one of `OLD_WINDOWS`.
+fn detect_windows(system: &Element) -> (bool, bool) {
     let Some(section) = system.find("OperatingSystemSection") else { return (false, false) };
     let names = [section.attribute("osType"), section.text_of("OSType"), section.text_of("Description")];
     let mut names = names.iter().map(|name| name.to_lowercase().replace(' ', ""));
@@ -222,8 +222,8 @@ fn windows(system: &Element) -> (bool, bool) {
     (name.is_some(), name.is_some_and(|name| OLD_WINDOWS.iter().any(|part| name.contains(part))))
 }
 
-/// Adds what only VirtualBox's own description says.
-fn extend(vm: &mut Vm, extension: &Element) {
+/// Adds the settings that are only in the VirtualBox extension.
+fn add_virtualbox_settings(vm: &mut Vm, extension: &Element) {
     let tpm = extension.find("Hardware/TrustedPlatformModule");
     if tpm.is_some_and(|tpm| !["", "None"].contains(&tpm.attribute("type"))) {
         add_tpm(vm);
@@ -240,8 +240,8 @@ fn extend(vm: &mut Vm, extension: &Element) {
     }
 }
 
-/// Bytes in a unit, such as `byte * 2^20` or `MegaBytes`; `usual` if there is none.
-fn unit(text: &str, usual: u64) -> u64 {
+/// Returns the bytes in a unit such as `byte * 2^20` or `MegaBytes`, or `default` if the unit is not recognized.
+fn unit(text: &str, default: u64) -> u64 {
     let text: String = text.to_lowercase().split_whitespace().collect();
     let power = text.strip_prefix("byte*").and_then(|power| {
         let (base, exponent) = power.split_once('^')?;
@@ -252,7 +252,7 @@ fn unit(text: &str, usual: u64) -> u64 {
         "kilobytes" | "kb" => 1 << 10,
         "megabytes" | "mb" => 1 << 20,
         "gigabytes" | "gb" => 1 << 30,
-        _ => power.unwrap_or(usual),
+        _ => power.unwrap_or(default),
     }
 }
 

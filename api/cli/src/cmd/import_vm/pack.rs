@@ -1,4 +1,4 @@
-//! Writes the backup file of a single disk, which every member can import, piece by piece.
+//! Builds the tar framing of a backup file with one sparse disk, so that the file can be streamed to any member.
 //!
 //! ```text
 //!  backup/index.yaml | map of the parts with data | these parts | end
@@ -11,16 +11,16 @@ use tar::Header;
 use super::runs::Runs;
 
 const BLOCK: usize = 512;
-/// Largest size in a header. Larger ones are only in the records before it.
+/// Largest size that fits in a ustar header. Larger sizes are only in the preceding PAX records.
 const MAX_SIZE: u64 = 0o77_777_777_777;
 
-/// Everything before the data of the disk.
-pub(super) fn before(index: &Index, runs: &Runs) -> Result<Vec<u8>> {
+/// Returns the bytes of the archive that precede the disk data.
+pub(super) fn archive_prefix(index: &Index, runs: &Runs) -> Result<Vec<u8>> {
     let disk = match index.kind.as_str() {
         "custom" => "backup/volume.img",
         _ => "backup/virtual-machine.img",
     };
-    // The end of the last part is that of the file.
+    // A final empty part marks the end of the file.
     let end = runs.size..runs.size;
     let parts = runs.all.iter().chain([&end]);
     let parts: String = parts.map(|part| format!("{}\n{}\n", part.start, part.end - part.start)).collect();
@@ -46,8 +46,8 @@ pub(super) fn before(index: &Index, runs: &Runs) -> Result<Vec<u8>> {
     .concat())
 }
 
-/// Everything after the data of the disk.
-pub(super) fn after(runs: &Runs) -> Vec<u8> {
+/// Returns the padding and the end-of-archive blocks that follow the disk data.
+pub(super) fn archive_suffix(runs: &Runs) -> Vec<u8> {
     let last = usize::try_from(runs.bytes() % BLOCK as u64).unwrap_or(0);
     vec![0; last.next_multiple_of(BLOCK) - last + 2 * BLOCK]
 }
@@ -65,7 +65,7 @@ fn header(path: &str, kind: u8, size: u64) -> Vec<u8> {
     header.as_bytes().to_vec()
 }
 
-/// `LENGTH KEY=VALUE`, where the length counts itself.
+/// Formats a PAX record, `LENGTH KEY=VALUE`. The length includes its own digits.
 fn record(key: &str, value: &str) -> String {
     let rest = key.len() + value.len() + 3;
     let length = (rest..).find(|length| *length == rest + length.to_string().len());
@@ -90,7 +90,7 @@ mod tests {
             data.iter().for_each(|number| runs.add(number * PART..size.min((number + 1) * PART)));
             let index = Index { name: "v1".into(), kind: "virtual-machine".into(), ..Index::default() };
             let stored = vec![7; usize::try_from(runs.bytes()).unwrap()];
-            let file = [before(&index, &runs).unwrap(), stored, after(&runs)].concat();
+            let file = [archive_prefix(&index, &runs).unwrap(), stored, archive_suffix(&runs)].concat();
             let directory = tempfile::tempdir().unwrap();
             std::fs::write(directory.path().join("a.tar"), file).unwrap();
             let tar = std::process::Command::new("tar").args(["-xf", "a.tar"]).current_dir(&directory).status();

@@ -1,4 +1,4 @@
-//! Maps an imported VM to cluster objects. Pure.
+//! Maps an imported VM to an instance and volumes, without any I/O.
 
 use anyhow::{Context as _, Result, bail, ensure};
 use basalt_types::backup_file::{Config, Index};
@@ -13,23 +13,23 @@ const DISK: Objects = &["device-disk"];
 const NIC: Objects = &["device-nic"];
 const TPM: Objects = &["device-tpm"];
 const READONLY: &str = "readonly";
-const UNKNOWN: &str = "omitted: not supported by this server";
+const UNSUPPORTED: &str = "omitted: not supported by this server";
 const BUS: &str = "io.bus";
-const BIOS: &str = "security.csm";
-const SIGNED: &str = "security.secureboot";
-/// By this key, members know which systems need another clock and processor.
-const SYSTEM: &str = "image.os";
-/// The interfaces that Windows has a driver for: since Windows 8, and before.
+const CSM_KEY: &str = "security.csm";
+const SECURE_BOOT_KEY: &str = "security.secureboot";
+/// The key that names the guest's operating system. Members choose clock and CPU settings by it.
+const OS_KEY: &str = "image.os";
+/// NIC models for which Windows has a built-in driver: from Windows 8 on, and in older releases.
 const INTEL: &str = "e1000e";
 const OLD_INTEL: &str = "e1000";
 /// Maximum number of SATA disks per VM.
 const SATA_PORTS: usize = 6;
 /// Longest name of an instance.
-const LONGEST: usize = 63;
-/// Keys of an interface that belong to one instance alone.
-const OWN: [&str; 4] = ["hwaddr", "ipv4.address", "ipv6.address", "name"];
+const MAX_NAME_LENGTH: usize = 63;
+/// NIC keys that are specific to one interface, and so are not copied from a profile.
+const PER_INTERFACE_KEYS: [&str; 4] = ["hwaddr", "ipv4.address", "ipv6.address", "name"];
 
-/// What the user wants.
+/// The choices from the command line.
 #[derive(Debug, Default)]
 pub(super) struct ImportOptions {
     pub(super) name: Option<String>,
@@ -40,10 +40,10 @@ pub(super) struct ImportOptions {
     pub(super) bus: Option<Bus>,
 }
 
-/// What the cluster has.
+/// The information about the cluster that a plan needs.
 #[derive(Debug, Default)]
 pub(super) struct Cluster {
-    /// The keys that it knows.
+    /// The configuration keys that the server supports.
     pub(super) keys: Configuration,
     /// Devices of the profiles.
     pub(super) devices: Devices,
@@ -58,20 +58,20 @@ pub(super) struct Plan {
     profiles: Vec<String>,
     config: Map,
     devices: Devices,
-    /// The other disks.
+    /// The disks other than the root disk.
     #[serde(skip_serializing_if = "Vec::is_empty")]
-    pub(super) volumes: Vec<Extra>,
+    pub(super) volumes: Vec<DiskVolume>,
 }
 
-/// A storage volume for one more disk.
+/// A storage volume for an additional disk.
 #[derive(Debug, Serialize)]
-pub(super) struct Extra {
+pub(super) struct DiskVolume {
     pub(super) device: String,
     pub(super) volume: String,
     size: String,
     #[serde(rename = "io.bus", skip_serializing_if = "Option::is_none")]
     bus: Option<String>,
-    /// More keys of its device.
+    /// Additional keys of the disk device.
     #[serde(flatten)]
     keys: Map,
 }
@@ -79,7 +79,9 @@ pub(super) struct Extra {
 impl Plan {
     /// Plans an instance for a VM whose disks have these sizes. Adds to `warnings` what will be missing.
     pub(super) fn new(
-        (vm, firmware, sizes): (&Vm, Firmware, &[u64]),
+        vm: &Vm,
+        firmware: Firmware,
+        sizes: &[u64],
         wanted: ImportOptions,
         cluster: &Cluster,
         warnings: &mut Vec<String>,
@@ -88,29 +90,30 @@ impl Plan {
         let name = name.or_else(|| instance_name(&vm.name));
         let name = name.context("the VM has no name: specify one with --name")?;
         let mut config = config(vm, firmware, &cluster.keys)?;
-        config.extend(known(vm.config.clone(), &cluster.keys, INSTANCE, warnings));
+        config.extend(supported_keys(vm.config.clone(), &cluster.keys, INSTANCE, warnings));
         let buses = buses(vm, bus, &cluster.keys, warnings);
         let mut disks = Vec::new();
         for (number, ((disk, bus), bytes)) in (1..).zip(vm.disks.iter().zip(buses).zip(sizes)) {
-            let keys = known(disk_keys(disk, number == 1, bus.as_deref(), warnings), &cluster.keys, DISK, warnings);
+            let keys =
+                supported_keys(disk_keys(disk, number == 1, bus.as_deref(), warnings), &cluster.keys, DISK, warnings);
             let device = format!("disk{number}");
-            disks.push(Extra { volume: format!("{name}-{device}"), device, size: size(*bytes), bus, keys });
+            disks.push(DiskVolume { volume: format!("{name}-{device}"), device, size: size(*bytes), bus, keys });
         }
         let mut disks = disks.into_iter();
-        let Extra { bus, size, keys, .. } = disks.next().context("the VM has no disk")?;
+        let DiskVolume { bus, size, keys, .. } = disks.next().context("the VM has no disk")?;
         let has_virtio = bus.as_deref().is_none_or(|bus| bus == Bus::VirtioBlk.as_str());
         let root = [("type", Some("disk".to_owned())), ("path", Some("/".to_owned())), ("size", Some(size))];
         let root = root.into_iter().chain([("pool", pool), (BUS, bus)]);
         let root = root.filter_map(|(key, value)| Some((key.to_owned(), value?))).chain(keys);
         let mut devices = nics(vm, &networks, &cluster.devices)?;
         let intel = if vm.is_old_windows { OLD_INTEL } else { INTEL };
-        for nic in devices.values_mut().filter(|nic| **nic != hidden()) {
-            adapt(nic, (vm.is_windows && !has_virtio).then_some(intel), &cluster.keys, warnings);
+        for nic in devices.values_mut().filter(|nic| **nic != none_device()) {
+            set_nic_model(nic, (vm.is_windows && !has_virtio).then_some(intel), &cluster.keys, warnings);
         }
         devices.insert("root".to_owned(), root.collect());
         match (vm.has_tpm, reference::find(&cluster.keys, TPM, "type")) {
             (true, Some(_)) => _ = devices.insert("tpm".to_owned(), [("type".to_owned(), "tpm".to_owned())].into()),
-            (true, None) => warnings.push(format!("{UNKNOWN}: the TPM")),
+            (true, None) => warnings.push(format!("{UNSUPPORTED}: the TPM")),
             (false, _) => {}
         }
         if !vm.left_out.is_empty() {
@@ -119,7 +122,7 @@ impl Plan {
         Ok(Self { name, description: vm.description.clone(), profiles, config, devices, volumes: disks.collect() })
     }
 
-    /// Whether the instance cannot be deleted as it is.
+    /// Whether the instance is protected from deletion.
     pub(super) fn is_protected(&self) -> bool {
         self.config.contains_key(PROTECTED)
     }
@@ -142,7 +145,7 @@ impl Plan {
     }
 }
 
-impl Extra {
+impl DiskVolume {
     /// The index of a backup file with the volume.
     pub(super) fn index(&self) -> Index {
         let kind = "custom".to_owned();
@@ -167,7 +170,7 @@ impl Extra {
         }
     }
 
-    /// The device that gives an instance the volume of this pool.
+    /// Returns the disk device that attaches this volume in `pool`.
     pub(super) fn disk(&self, pool: &str) -> Map {
         let keys = [("type", "disk"), ("pool", pool), ("source", self.volume.as_str())];
         let keys = keys.into_iter().chain(self.bus.as_deref().map(|bus| (BUS, bus)));
@@ -175,17 +178,17 @@ impl Extra {
     }
 }
 
-/// Keeps the keys that the server knows for such objects.
-fn known(mut keys: Map, all: &Configuration, objects: Objects, warnings: &mut Vec<String>) -> Map {
+/// Keeps the keys that the server supports for `objects`, and warns about the others.
+fn supported_keys(mut keys: Map, all: &Configuration, objects: Objects, warnings: &mut Vec<String>) -> Map {
     keys.retain(|key, _| {
         let is_known = reference::find(all, objects, key).is_some();
-        warnings.extend((!is_known).then(|| format!("{UNKNOWN}: {key}")));
+        warnings.extend((!is_known).then(|| format!("{UNSUPPORTED}: {key}")));
         is_known
     });
     keys
 }
 
-/// The keys that a disk can keep in its new place.
+/// Returns the device keys of a disk, without `readonly` where that is not supported.
 fn disk_keys(disk: &Disk, is_root: bool, bus: Option<&str>, warnings: &mut Vec<String>) -> Map {
     let mut keys = disk.keys.clone();
     if (is_root || bus == Some(Bus::Sata.as_str())) && keys.remove(READONLY).is_some() {
@@ -195,18 +198,19 @@ fn disk_keys(disk: &Disk, is_root: bool, bus: Option<&str>, warnings: &mut Vec<S
     keys
 }
 
-/// Leaves an interface its old model if the server has that. Otherwise it gets the model `instead` of virtio.
-fn adapt(nic: &mut Map, instead: Option<&str>, keys: &Configuration, warnings: &mut Vec<String>) {
-    let bus = nic.remove(BUS).or_else(|| instead.map(str::to_owned));
+/// Keeps the original model of an interface if the server supports it. An interface without a model gets `fallback`, or
+/// else virtio.
+fn set_nic_model(nic: &mut Map, fallback: Option<&str>, keys: &Configuration, warnings: &mut Vec<String>) {
+    let bus = nic.remove(BUS).or_else(|| fallback.map(str::to_owned));
     match bus.filter(|bus| bus != "virtio") {
         Some(bus) if has_bus(keys, NIC, &bus) => _ = nic.insert(BUS.to_owned(), bus),
-        Some(bus) => warnings.push(format!("{UNKNOWN}: {BUS}={bus}")),
+        Some(bus) => warnings.push(format!("{UNSUPPORTED}: {BUS}={bus}")),
         None => {}
     }
 }
 
 /// A device that only hides the one of the same name in a profile.
-fn hidden() -> Map {
+fn none_device() -> Map {
     [("type".to_owned(), "none".to_owned())].into()
 }
 
@@ -216,26 +220,26 @@ fn config(vm: &Vm, firmware: Firmware, keys: &Configuration) -> Result<Map> {
     config.extend(vm.memory.map(|bytes| ("limits.memory".to_owned(), size(bytes))));
     if firmware == Firmware::Bios {
         ensure!(
-            reference::find(keys, INSTANCE, BIOS).is_some(),
+            reference::find(keys, INSTANCE, CSM_KEY).is_some(),
             "this VM starts with a BIOS, which this server does not support: if its disk can also boot with \
              UEFI, add --firmware uefi"
         );
-        config.insert(BIOS.to_owned(), "true".to_owned());
+        config.insert(CSM_KEY.to_owned(), "true".to_owned());
     }
     if firmware == Firmware::Bios || !vm.secure_boot {
-        config.insert(SIGNED.to_owned(), "false".to_owned());
+        config.insert(SECURE_BOOT_KEY.to_owned(), "false".to_owned());
     }
     if vm.is_windows {
-        config.insert(SYSTEM.to_owned(), "Windows".to_owned());
+        config.insert(OS_KEY.to_owned(), "Windows".to_owned());
     }
     Ok(config)
 }
 
-/// The bus of each disk, if it is not the usual one.
+/// Returns the bus of each disk, or `None` for the default bus.
 fn buses(vm: &Vm, wanted: Option<Bus>, keys: &Configuration, warnings: &mut Vec<String>) -> Vec<Option<String>> {
     let mut buses: Vec<Option<String>> = Vec::new();
     for disk in &vm.disks {
-        // Windows itself has no driver for virtio. All its releases know SATA, and the newer ones NVMe.
+        // Windows has no built-in virtio driver. All releases support SATA, and newer ones also NVMe.
         let best = wanted.or(disk.bus).or(vm.is_windows.then_some(Bus::Sata));
         let on_sata = buses.iter().filter(|bus| bus.as_deref() == Some(Bus::Sata.as_str())).count();
         let best = match best {
@@ -255,39 +259,39 @@ fn buses(vm: &Vm, wanted: Option<Bus>, keys: &Configuration, warnings: &mut Vec<
     buses
 }
 
-/// Whether the server knows a bus for such devices.
+/// Whether the server supports a bus for this device type.
 fn has_bus(keys: &Configuration, devices: Objects, bus: &str) -> bool {
     reference::find(keys, devices, BUS).is_some_and(|key| key.longdesc.contains(&format!("`{bus}`")))
 }
 
-/// The interfaces with their old addresses, each on the network that the user has chosen for it, or on that of the profiles.
-/// One that was not connected may have been a danger to others: only its name is kept.
+/// Returns the NIC devices with their original MAC addresses, each on the network that the user chose, or else on the
+/// network of the profiles. A disconnected interface may have been isolated on purpose, so it only reserves its name.
 fn nics(vm: &Vm, networks: &Map, profiles: &Devices) -> Result<Devices> {
     let is_unknown = |source: &str| !source.is_empty() && vm.nics.iter().all(|nic| nic.network != source);
     if let Some(unknown) = networks.keys().find(|source| is_unknown(source.as_str())) {
         let known: Vec<&str> = vm.nics.iter().map(|nic| nic.network.as_str()).collect();
         bail!("the VM has no network {unknown:?}: it has {known:?}");
     }
-    let usual = profiles.iter().find(|(_, device)| device.get("type").is_some_and(|kind| kind == "nic"));
-    let first = usual.map_or("eth0", |(name, _)| name.as_str());
-    // A bare disk says nothing of interfaces.
-    let unsaid = [Nic::default()];
-    let is_unsaid = vm.nics.is_empty() && !networks.is_empty();
-    let nics = if is_unsaid { unsaid.as_slice() } else { vm.nics.as_slice() };
+    let profile_nic = profiles.iter().find(|(_, device)| device.get("type").is_some_and(|kind| kind == "nic"));
+    let first = profile_nic.map_or("eth0", |(name, _)| name.as_str());
+    // A bare disk describes no interfaces, so `--network` adds one.
+    let default_nic = [Nic::default()];
+    let needs_default_nic = vm.nics.is_empty() && !networks.is_empty();
+    let nics = if needs_default_nic { default_nic.as_slice() } else { vm.nics.as_slice() };
     let mut devices = Devices::new();
-    if vm.is_isolated && nics.is_empty() && usual.is_some() {
-        devices.insert(first.to_owned(), hidden());
+    if vm.is_isolated && nics.is_empty() && profile_nic.is_some() {
+        devices.insert(first.to_owned(), none_device());
     }
     for nic in nics {
-        let mut device = match (networks.get(&nic.network).or_else(|| networks.get("")), usual) {
-            _ if nic.is_down => hidden(),
+        let mut device = match (networks.get(&nic.network).or_else(|| networks.get("")), profile_nic) {
+            _ if nic.is_down => none_device(),
             (Some(network), _) => {
                 Map::from([("type".to_owned(), "nic".to_owned()), ("network".to_owned(), network.clone())])
             }
-            (None, Some((_, usual))) => usual.clone(),
+            (None, Some((_, profile_nic))) => profile_nic.clone(),
             (None, None) => bail!("the profiles have no network interface: choose a network with --network NAME"),
         };
-        device.retain(|key, _| !OWN.contains(&key.as_str()));
+        device.retain(|key, _| !PER_INTERFACE_KEYS.contains(&key.as_str()));
         if !nic.is_down {
             device.extend(nic.mac.clone().map(|mac| ("hwaddr".to_owned(), mac)).into_iter().chain(nic.keys.clone()));
         }
@@ -302,14 +306,14 @@ fn nics(vm: &Vm, networks: &Map, profiles: &Devices) -> Result<Devices> {
     Ok(devices)
 }
 
-/// Makes the name of an instance from any other: letters, digits and hyphens, but no number.
+/// Converts text to a valid instance name: letters, digits and hyphens, but not only digits.
 fn instance_name(text: &str) -> Option<String> {
     let words = text.split(|c: char| !c.is_ascii_alphanumeric()).filter(|word| !word.is_empty());
     let mut name = words.collect::<Vec<_>>().join("-");
     if name.bytes().all(|byte| byte.is_ascii_digit()) && !name.is_empty() {
         name.insert_str(0, "vm-");
     }
-    name.truncate(LONGEST);
+    name.truncate(MAX_NAME_LENGTH);
     Some(name.trim_end_matches('-').to_owned()).filter(|name| !name.is_empty())
 }
 

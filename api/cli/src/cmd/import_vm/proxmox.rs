@@ -22,15 +22,15 @@ use self::file::File;
 use self::options::Options;
 use super::vm::{Bus, Firmware, Vm};
 
-/// In MiB, if the file has none.
-const MEMORY: u64 = 512;
-/// Kinds of drives, in the order in which Proxmox looks for one to start from.
+/// Default memory size, in MiB.
+const DEFAULT_MEMORY_MIB: u64 = 512;
+/// Kinds of drives, in the order in which Proxmox searches for a boot disk.
 const DRIVES: [&str; 4] = ["ide", "scsi", "virtio", "sata"];
 
 /// Reads a configuration file.
 ///
 /// # Errors
-/// Says what is wrong with it, as the end of a sentence about the file.
+/// The error text continues a sentence that begins with the file name.
 pub(super) fn read(text: &str) -> Result<Vm> {
     let File { description, mut keys, left_out } = File::parse(text);
     ensure!(!keys.contains_key("rootfs"), "describes a container, not a virtual machine");
@@ -46,11 +46,11 @@ pub(super) fn read(text: &str) -> Result<Vm> {
     }
     ensure!(has_memory || !vm.disks.is_empty(), "contains no virtual machine configuration for Proxmox");
     for (key, value) in file::take_numbered(&mut keys, "net") {
-        devices::nic(&mut vm, (key, value));
+        devices::nic(&mut vm, key, value);
     }
     vm.is_isolated = vm.nics.is_empty();
     boot_order(&mut vm, keys.remove("boot"), keys.remove("bootdisk"));
-    size(&mut vm, &mut keys);
+    read_cpus_and_memory(&mut vm, &mut keys);
     vm.name = keys.remove("name").unwrap_or_default().to_owned();
     let system = keys.remove("ostype").unwrap_or_default();
     vm.is_windows = system.starts_with('w');
@@ -63,8 +63,8 @@ pub(super) fn read(text: &str) -> Result<Vm> {
     Ok(vm)
 }
 
-/// Takes the CPUs and the memory out of the keys. What is no number stays there.
-fn size(vm: &mut Vm, keys: &mut file::Keys<'_>) {
+/// Removes the CPU and memory settings from `keys`, and applies them. CPU counts that are not numbers stay in `keys`.
+fn read_cpus_and_memory(vm: &mut Vm, keys: &mut file::Keys<'_>) {
     let mut number = |key: &str| {
         let number = keys.get(key)?.parse::<u64>().ok()?;
         keys.remove(key);
@@ -73,7 +73,7 @@ fn size(vm: &mut Vm, keys: &mut file::Keys<'_>) {
     let all = number("cores").unwrap_or(1).saturating_mul(number("sockets").or(number("smp")).unwrap_or(1));
     vm.cpus = Some(number("vcpus").unwrap_or(all));
     let Some(memory) = keys.remove("memory") else {
-        vm.memory = Some(MEMORY << 20);
+        vm.memory = Some(DEFAULT_MEMORY_MIB << 20);
         return;
     };
     let mut options = Options::parse(memory, "current");

@@ -2,7 +2,7 @@
 //!
 //! ```text
 //!  disk ──qemu-nbd──> socket in a directory of our own ──NBD──> Reader        content, as the VM saw it
-//!  disk ──qemu-img map──> Runs                                             where that is no zeros
+//!  disk ──qemu-img map──> Runs                                             the ranges that hold data
 //! ```
 //! So there is never an unpacked copy. `qemu-nbd` ends with the connection, whatever happens to this program.
 
@@ -23,18 +23,18 @@ use super::runs::{GRAIN, Runs};
 use crate::progress;
 
 /// Bytes that are read at once.
-const PIECE: u64 = 2 << 20;
-/// Time between two looks whether `qemu-nbd` is ready.
-const POLL: Duration = Duration::from_millis(10);
+const READ_SIZE: u64 = 2 << 20;
+/// Interval between attempts to connect to `qemu-nbd`.
+const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
-/// Words of the protocol, as numbers.
-const HELLO: u64 = u64::from_be_bytes(*b"NBDMAGIC");
-const OPTION: u64 = u64::from_be_bytes(*b"IHAVEOPT");
-/// Flags of both sides: new style, and no padding.
-const STYLE: u32 = 3;
+/// Magic numbers of the NBD handshake.
+const NBD_MAGIC: u64 = u64::from_be_bytes(*b"NBDMAGIC");
+const OPTION_MAGIC: u64 = u64::from_be_bytes(*b"IHAVEOPT");
+/// Handshake flags: fixed newstyle negotiation, and no zero padding.
+const HANDSHAKE_FLAGS: u32 = 3;
 const EXPORT_NAME: u32 = 1;
-const REQUEST: u32 = 0x2560_9513;
-const REPLY: u32 = 0x6744_6698;
+const REQUEST_MAGIC: u32 = 0x2560_9513;
+const REPLY_MAGIC: u32 = 0x6744_6698;
 
 /// An open disk.
 #[derive(Debug)]
@@ -70,11 +70,11 @@ impl Reader {
             }
             tokio::select! {
                 _ = program.wait() => bail!(failure(&mut program, &image).await),
-                () = tokio::time::sleep(POLL) => {}
+                () = tokio::time::sleep(POLL_INTERVAL) => {}
             }
         };
-        let Ok(size) = greet(&mut socket).await else {
-            // It listens before it opens the disk.
+        let Ok(size) = handshake(&mut socket).await else {
+            // `qemu-nbd` listens before it opens the disk, so an unreadable disk fails the handshake.
             drop(socket);
             bail!(failure(&mut program, &image).await);
         };
@@ -90,10 +90,10 @@ impl Reader {
 
     async fn read(&mut self, offset: u64, data: &mut [u8]) -> Result<()> {
         let read = async {
-            ask(&mut self.socket, offset, data.len()).await?;
-            answer(&mut self.socket, data).await
+            send_read_request(&mut self.socket, offset, data.len()).await?;
+            receive_reply(&mut self.socket, data).await
         };
-        read.await.map_err(|error| broken(&self.image, &error))
+        read.await.map_err(|error| read_error(&self.image, &error))
     }
 
     /// Finds the parts of the disk that hold data.
@@ -103,7 +103,7 @@ impl Reader {
             command.args(["map", "--output=json"]).stdout(Stdio::piped());
         })?;
         let mut runs = Runs::new(self.size);
-        // One part a line. A disk in many pieces has millions.
+        // The output has one part per line. It is streamed, because a fragmented disk has millions of parts.
         let output = program.stdout.take().context("qemu-img has no output")?;
         let mut lines = BufReader::new(output).lines();
         while let Some(line) = lines.next_line().await? {
@@ -118,22 +118,22 @@ impl Reader {
         if !program.wait().await?.success() {
             bail!(failure(&mut program, &self.image).await);
         }
-        // Some formats do not know, and on other disks, everything was written once.
-        if runs.bytes() == self.size { self.search().await } else { Ok(runs) }
+        // Some formats do not record allocation, and some disks are fully allocated. Scan those for zeros.
+        if runs.bytes() == self.size { self.scan_for_data().await } else { Ok(runs) }
     }
 
     /// Finds the parts with data by reading the whole disk.
-    async fn search(&mut self) -> Result<Runs> {
+    async fn scan_for_data(&mut self) -> Result<Runs> {
         let (bar, mut notify) = progress::transfer("Looking for data");
         let mut runs = Runs::new(self.size);
         let mut whole = Runs::new(self.size);
         whole.add(0..self.size);
         let mut data = Vec::new();
-        for piece in whole.pieces(PIECE) {
+        for piece in whole.pieces(READ_SIZE) {
             data.resize(usize::try_from(piece.end - piece.start)?, 0);
             self.read(piece.start, &mut data).await?;
             for (at, grain) in (piece.start..).step_by(GRAIN as usize).zip(data.chunks(GRAIN as usize)) {
-                // All bytes together are faster than one after the other.
+                // A fold without an early exit is faster than a search for the first nonzero byte.
                 if grain.iter().fold(0u8, |all, byte| all | byte) != 0 {
                     runs.add(at..at + grain.len() as u64);
                 }
@@ -144,10 +144,10 @@ impl Reader {
         Ok(runs)
     }
 
-    /// Writes the parts to `out`, one behind the other.
+    /// Writes the data of all parts to `out`, without gaps.
     ///
     /// # Errors
-    /// Only if `out` fails, the cause is an [`io::Error`].
+    /// The cause is an [`io::Error`] only if writing to `out` fails.
     pub(super) async fn copy<W: AsyncWrite + Unpin>(
         &mut self,
         runs: &Runs,
@@ -157,14 +157,14 @@ impl Reader {
         let mut ready = Vec::new();
         let mut done = 0;
         let all = runs.bytes();
-        for piece in runs.pieces(PIECE) {
+        for piece in runs.pieces(READ_SIZE) {
             let length = usize::try_from(piece.end - piece.start)?;
-            let asked = ask(&mut self.socket, piece.start, length).await;
-            asked.map_err(|error| broken(&self.image, &error))?;
-            // The next piece is read meanwhile.
+            let sent = send_read_request(&mut self.socket, piece.start, length).await;
+            sent.map_err(|error| read_error(&self.image, &error))?;
+            // Write the previous piece while `qemu-nbd` reads this one.
             out.write_all(&ready).await?;
             ready.resize(length, 0);
-            answer(&mut self.socket, &mut ready).await.map_err(|error| broken(&self.image, &error))?;
+            receive_reply(&mut self.socket, &mut ready).await.map_err(|error| read_error(&self.image, &error))?;
             done += length as u64;
             notify(done, all);
         }
@@ -177,11 +177,11 @@ async fn check(image: &Image) -> Result<()> {
     let mut program = start("qemu-img", image, |command| {
         command.args(["check", "-q"]).stdout(Stdio::null());
     })?;
-    // A line for each damaged block would fill the pipe.
-    let mut said = program.stderr.take().context("qemu-img has no output")?;
-    tokio::io::copy(&mut said, &mut tokio::io::sink()).await?;
+    // Drain standard error: a line for each damaged block would fill the pipe.
+    let mut error_output = program.stderr.take().context("qemu-img has no output")?;
+    tokio::io::copy(&mut error_output, &mut tokio::io::sink()).await?;
     match program.wait().await?.code() {
-        // Sound, only wasting space, or of a format without tables: see qemu-img(1).
+        // No errors, only leaked clusters, or a format without checks: see qemu-img(1).
         Some(0 | 3 | 63) => Ok(()),
         _ => {
             bail!("{} is damaged or cut off: copy it again, or run `qemu-img check`", image.path().display())
@@ -195,7 +195,7 @@ fn start(name: &str, image: &Image, prepare: impl FnOnce(&mut Command)) -> Resul
     let mut command = Command::new(name);
     prepare(&mut command);
     command.arg(image.for_qemu()?).stdin(Stdio::null()).stderr(Stdio::piped()).kill_on_drop(true);
-    // Ctrl-C is for this program, which then ends the others.
+    // A separate process group keeps Ctrl-C from the child. This program handles the signal, and then kills the child.
     command.process_group(0);
     command.spawn().map_err(|error| match error.kind() {
         io::ErrorKind::NotFound => anyhow!(
@@ -205,57 +205,58 @@ fn start(name: &str, image: &Image, prepare: impl FnOnce(&mut Command)) -> Resul
     })
 }
 
-/// What a program that has failed says of the disk.
+/// Builds an error message from the standard error of a failed QEMU program.
 async fn failure(program: &mut Child, image: &Image) -> String {
-    let mut said = String::new();
+    let mut error_output = String::new();
     if let Some(stderr) = &mut program.stderr {
-        // Without it, there is still the name of the disk.
-        let _ = stderr.read_to_string(&mut said).await;
+        // If the read fails, the message still names the disk.
+        let _ = stderr.read_to_string(&mut error_output).await;
     }
     let path = image.path().display().to_string();
-    let called = image.for_qemu().unwrap_or_else(|_| path.clone());
-    let said = said.replace(&called, &path);
-    format!("cannot read {path}: {}", said.trim())
+    let qemu_name = image.for_qemu().unwrap_or_else(|_| path.clone());
+    let error_output = error_output.replace(&qemu_name, &path);
+    format!("cannot read {path}: {}", error_output.trim())
 }
 
-/// A disk that cannot be read. Without the cause itself: a broken pipe would pass for one of our output.
-fn broken(image: &Image, error: &io::Error) -> anyhow::Error {
+/// Returns the error for an unreadable disk. It does not wrap `error`, because the caller would mistake a broken pipe
+/// for the end of the upload.
+fn read_error(image: &Image, error: &io::Error) -> anyhow::Error {
     anyhow!("cannot read {}: {error}", image.path().display())
 }
 
-/// Chooses the only disk of the server, and returns its size.
-async fn greet<S: AsyncRead + AsyncWrite + Unpin>(socket: &mut S) -> io::Result<u64> {
+/// Performs the NBD handshake for the default export, and returns the size of the disk.
+async fn handshake<S: AsyncRead + AsyncWrite + Unpin>(socket: &mut S) -> io::Result<u64> {
     let hello = socket.read_u64().await?;
     let option = socket.read_u64().await?;
     let _style = socket.read_u16().await?;
-    if (hello, option) != (HELLO, OPTION) {
+    if (hello, option) != (NBD_MAGIC, OPTION_MAGIC) {
         return Err(io::Error::from(io::ErrorKind::InvalidData));
     }
-    socket.write_u32(STYLE).await?;
-    socket.write_u64(OPTION).await?;
+    socket.write_u32(HANDSHAKE_FLAGS).await?;
+    socket.write_u64(OPTION_MAGIC).await?;
     socket.write_u32(EXPORT_NAME).await?;
-    // The name is empty.
+    // The length of the export name, which is empty.
     socket.write_u32(0).await?;
     let size = socket.read_u64().await?;
     let _flags = socket.read_u16().await?;
     Ok(size)
 }
 
-async fn ask<S: AsyncWrite + Unpin>(socket: &mut S, offset: u64, length: usize) -> io::Result<()> {
+async fn send_read_request<S: AsyncWrite + Unpin>(socket: &mut S, offset: u64, length: usize) -> io::Result<()> {
     let length = u32::try_from(length).map_err(io::Error::other)?;
-    // Flags, the type of a read request, and its number are all zero.
-    let request = [&REQUEST.to_be_bytes()[..], &[0; 12], &offset.to_be_bytes(), &length.to_be_bytes()].concat();
+    // The flags, the command type (read) and the request handle are all zero.
+    let request = [&REQUEST_MAGIC.to_be_bytes()[..], &[0; 12], &offset.to_be_bytes(), &length.to_be_bytes()].concat();
     socket.write_all(&request).await
 }
 
-async fn answer<S: AsyncRead + Unpin>(socket: &mut S, data: &mut [u8]) -> io::Result<()> {
+async fn receive_reply<S: AsyncRead + Unpin>(socket: &mut S, data: &mut [u8]) -> io::Result<()> {
     let reply = socket.read_u32().await?;
     let error = socket.read_u32().await?;
     let _number = socket.read_u64().await?;
     match (reply, i32::try_from(error)) {
-        (REPLY, Ok(0)) => socket.read_exact(data).await.map(drop),
-        // The numbers are those of Linux.
-        (REPLY, Ok(error)) => Err(io::Error::from_raw_os_error(error)),
+        (REPLY_MAGIC, Ok(0)) => socket.read_exact(data).await.map(drop),
+        // NBD uses the error numbers of Linux.
+        (REPLY_MAGIC, Ok(error)) => Err(io::Error::from_raw_os_error(error)),
         _ => Err(io::Error::from(io::ErrorKind::InvalidData)),
     }
 }
@@ -272,27 +273,27 @@ mod tests {
             .write_all(&[&b"NBDMAGICIHAVEOPT\0\x03"[..], &(5u64 << 30).to_be_bytes(), &flags].concat())
             .await
             .unwrap();
-        assert_eq!(greet(&mut ours).await.unwrap(), 5 << 30);
-        let mut said = [0; 20];
-        theirs.read_exact(&mut said).await.unwrap();
-        assert_eq!(&said, b"\0\0\0\x03IHAVEOPT\0\0\0\x01\0\0\0\0");
+        assert_eq!(handshake(&mut ours).await.unwrap(), 5 << 30);
+        let mut error_output = [0; 20];
+        theirs.read_exact(&mut error_output).await.unwrap();
+        assert_eq!(&error_output, b"\0\0\0\x03IHAVEOPT\0\0\0\x01\0\0\0\0");
 
-        ask(&mut ours, 0x0102, 3).await.unwrap();
-        let mut said = [0; 28];
-        theirs.read_exact(&mut said).await.unwrap();
-        assert_eq!(&said, b"\x25\x60\x95\x13\0\0\0\0\0\0\0\0\0\0\0\0\0\0\0\0\0\0\x01\x02\0\0\0\x03");
+        send_read_request(&mut ours, 0x0102, 3).await.unwrap();
+        let mut error_output = [0; 28];
+        theirs.read_exact(&mut error_output).await.unwrap();
+        assert_eq!(&error_output, b"\x25\x60\x95\x13\0\0\0\0\0\0\0\0\0\0\0\0\0\0\0\0\0\0\x01\x02\0\0\0\x03");
         let mut data = [0; 3];
         theirs.write_all(b"\x67\x44\x66\x98\0\0\0\0\0\0\0\0\0\0\0\0abc").await.unwrap();
-        answer(&mut ours, &mut data).await.unwrap();
+        receive_reply(&mut ours, &mut data).await.unwrap();
         assert_eq!(&data, b"abc");
         theirs.write_all(b"\x67\x44\x66\x98\0\0\0\x05\0\0\0\0\0\0\0\0").await.unwrap();
-        assert_eq!(answer(&mut ours, &mut data).await.unwrap_err().raw_os_error(), Some(5));
+        assert_eq!(receive_reply(&mut ours, &mut data).await.unwrap_err().raw_os_error(), Some(5));
     }
 
     #[tokio::test]
     async fn another_server_is_refused() {
         let (mut ours, mut theirs) = tokio::io::duplex(4096);
         theirs.write_all(b"HTTP/1.1 400 Bad Request\r\n").await.unwrap();
-        assert_eq!(greet(&mut ours).await.unwrap_err().kind(), io::ErrorKind::InvalidData);
+        assert_eq!(handshake(&mut ours).await.unwrap_err().kind(), io::ErrorKind::InvalidData);
     }
 }

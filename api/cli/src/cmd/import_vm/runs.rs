@@ -1,16 +1,16 @@
-//! Where the data of a disk are. The rest is zeros, which are not sent.
+//! The ranges of a disk that hold data. The rest is zeros, which are not sent.
 
 use std::ops::Range;
 
 /// Granularity of the parts.
 pub(super) const GRAIN: u64 = 64 << 10;
-/// Most parts. Members of the cluster refuse files with more than 65,536.
-const MOST: usize = 16 << 10;
+/// Maximum number of parts. Members refuse files with more than 65,536.
+const MAX_PARTS: usize = 16 << 10;
 
 /// The parts of a disk that hold data, in order and apart from each other.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Runs {
-    /// Of the disk.
+    /// Size of the disk in bytes.
     pub(super) size: u64,
     pub(super) all: Vec<Range<u64>>,
     grain: u64,
@@ -24,7 +24,7 @@ impl Runs {
     /// Adds a part that does not begin before the last one. If there are too many, small gaps between them count as data.
     pub(super) fn add(&mut self, part: Range<u64>) {
         self.join(part);
-        while self.all.len() > MOST {
+        while self.all.len() > MAX_PARTS {
             self.grain *= 2;
             for part in std::mem::take(&mut self.all) {
                 self.join(part);
@@ -47,12 +47,12 @@ impl Runs {
         self.all.iter().map(|part| part.end - part.start).sum()
     }
 
-    /// Cuts the parts into pieces of at most `most` bytes.
-    pub(super) fn pieces(&self, most: u64) -> impl Iterator<Item = Range<u64>> {
+    /// Cuts the parts into pieces of at most `max_size` bytes.
+    pub(super) fn pieces(&self, max_size: u64) -> impl Iterator<Item = Range<u64>> {
         let cut = move |part: &Range<u64>| {
             let end = part.end;
-            let next = move |start: &u64| Some(start + most).filter(|start| *start < end);
-            std::iter::successors(Some(part.start), next).map(move |start| start..end.min(start + most))
+            let next = move |start: &u64| Some(start + max_size).filter(|start| *start < end);
+            std::iter::successors(Some(part.start), next).map(move |start| start..end.min(start + max_size))
         };
         self.all.iter().flat_map(cut)
     }
@@ -79,10 +79,10 @@ mod tests {
 
     #[test]
     fn many_parts_become_coarser_ones() {
-        let count = 5 * MOST as u64;
+        let count = 5 * MAX_PARTS as u64;
         let mut runs = Runs::new(3 * count * GRAIN);
         (0..count).for_each(|number| runs.add(3 * number * GRAIN..(3 * number + 1) * GRAIN));
-        assert!(runs.all.len() <= MOST, "{}", runs.all.len());
+        assert!(runs.all.len() <= MAX_PARTS, "{}", runs.all.len());
         let mut some = (0..count).step_by(1000);
         assert!(some.all(|number| runs.all.iter().any(|part| part.contains(&(3 * number * GRAIN)))));
     }

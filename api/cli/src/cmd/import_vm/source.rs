@@ -1,4 +1,4 @@
-//! Finds out what a file describes, and where the disks of that are.
+//! Reads the VM description in a file, and locates the VM's disks.
 //!
 //! | file | its disks |
 //! |---|---|
@@ -12,48 +12,48 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context as _, Result, anyhow, bail, ensure};
 use basalt_types::Map;
 
-use super::manifest::{self, Sum};
-use super::stored::{Stored, members};
+use super::manifest::{self, Checksum};
+use super::stored::{SourceFile, members};
 use super::vm::{Disk, Vm};
 use super::{ovf, proxmox};
 use crate::output;
 
-/// Endings of the files that Proxmox keeps disks in; LVM and others have none.
-const ENDINGS: &[&str] = &["", ".qcow2", ".raw", ".vmdk"];
-/// Endings of descriptions that only the programs of their makers read. They would pass for disks.
-const FOREIGN: &[&str] = &["vmx", "vbox", "vmcx"];
-/// By how many bytes storages and formats round the size of a disk: to extents of LVM, or to cylinders.
-const ROUNDING: u64 = 8 << 20;
+/// File extensions of Proxmox disks. Volumes of LVM and similar storage have none.
+const DISK_EXTENSIONS: &[&str] = &["", ".qcow2", ".raw", ".vmdk"];
+/// File extensions of unsupported VM descriptions, which would otherwise be mistaken for raw disks.
+const UNSUPPORTED_EXTENSIONS: &[&str] = &["vmx", "vbox", "vmcx"];
+/// Tolerated difference between the described and actual size of a disk. Sizes are rounded to LVM extents or cylinders.
+const SIZE_TOLERANCE: u64 = 8 << 20;
 
 /// A VM that can be imported.
 #[derive(Debug)]
 pub(super) struct Source {
     pub(super) vm: Vm,
     /// The files of its disks. An empty disk has none.
-    pub(super) disks: Vec<Option<Stored>>,
+    pub(super) disks: Vec<Option<SourceFile>>,
     /// The checksums that came with it.
-    pub(super) sums: Vec<Sum>,
+    pub(super) sums: Vec<Checksum>,
 }
 
-/// The files around a description.
-enum Around {
-    Archive(Vec<(String, Stored)>),
+/// The archive or directory in which the files that a description names are looked up.
+enum SearchLocation {
+    Archive(Vec<(String, SourceFile)>),
     Directory(PathBuf),
 }
 
-impl Around {
+impl SearchLocation {
     /// The files of an archive in and below a directory.
-    fn below(members: Vec<(String, Stored)>, directory: &str) -> Self {
-        let inside = |(name, file): (String, Stored)| Some((name.strip_prefix(directory)?.to_owned(), file));
-        Around::Archive(members.into_iter().filter_map(inside).collect())
+    fn below(members: Vec<(String, SourceFile)>, directory: &str) -> Self {
+        let inside = |(name, file): (String, SourceFile)| Some((name.strip_prefix(directory)?.to_owned(), file));
+        SearchLocation::Archive(members.into_iter().filter_map(inside).collect())
     }
 
     /// The file of this name, or else the only one whose name differs in case, which Windows and macOS ignore.
-    fn file(&self, name: &str) -> Option<Stored> {
+    fn file(&self, name: &str) -> Option<SourceFile> {
         self.exact(name).or_else(|| {
             let mut names: Vec<String> = match self {
-                Around::Archive(members) => members.iter().map(|(known, _)| known.clone()).collect(),
-                Around::Directory(directory) => {
+                SearchLocation::Archive(members) => members.iter().map(|(known, _)| known.clone()).collect(),
+                SearchLocation::Directory(directory) => {
                     let entries = directory.read_dir().ok()?.flatten();
                     entries.filter_map(|entry| entry.file_name().into_string().ok()).collect()
                 }
@@ -64,12 +64,12 @@ impl Around {
         })
     }
 
-    fn exact(&self, name: &str) -> Option<Stored> {
+    fn exact(&self, name: &str) -> Option<SourceFile> {
         match self {
-            Around::Archive(members) => {
+            SearchLocation::Archive(members) => {
                 members.iter().find(|(known, _)| known == name).map(|(_, member)| member.clone())
             }
-            Around::Directory(directory) => Stored::beside(directory, name),
+            SearchLocation::Directory(directory) => SourceFile::beside(directory, name),
         }
     }
 }
@@ -80,28 +80,28 @@ fn split(name: &str) -> (&str, &str) {
 }
 
 impl Source {
-    /// Reads the file that the user has chosen. `given` has the files of disks, by the names of these in the description.
+    /// Reads the file that the user has chosen. `given` maps disk IDs to files, from `--disk`.
     pub(super) fn read(path: &Path, given: &Map) -> Result<Self> {
-        let file = Stored::chosen(path)?;
+        let file = SourceFile::chosen(path)?;
         let shown = path.display();
         let has_ending = |ending: &str| path.extension().is_some_and(|own| own.eq_ignore_ascii_case(ending));
-        let directory = || Around::Directory(file.path.parent().unwrap_or(Path::new("/")).to_owned());
+        let directory = || SearchLocation::Directory(file.path.parent().unwrap_or(Path::new("/")).to_owned());
         let stem = path.file_stem().unwrap_or_default().to_string_lossy().into_owned();
         let source = if file.head(512)?.get(257..262).is_some_and(|magic| magic == b"ustar") {
             let members = members(&file.path).map_err(|why| anyhow!("{shown} {why:#}"))?;
             // The tar of macOS keeps the attributes of a file in `._NAME`.
-            let is_description = |(name, _): &&(String, Stored)| {
+            let is_description = |(name, _): &&(String, SourceFile)| {
                 name.to_ascii_lowercase().ends_with(".ovf") && !split(name).1.starts_with("._")
             };
             let (name, text) =
                 members.iter().find(is_description).with_context(|| format!("{shown} has no .ovf"))?.clone();
             let (inner, stem) = split(&name[..name.len() - ".ovf".len()]);
-            Self::described(&text, given, &Around::below(members, inner), stem)
+            Self::from_ovf(&text, given, &SearchLocation::below(members, inner), stem)
         } else if has_ending("ovf") {
-            Self::described(&file, given, &directory(), &stem)
+            Self::from_ovf(&file, given, &directory(), &stem)
         } else if has_ending("conf") {
-            Self::configured(&file, given, &directory())
-        } else if FOREIGN.iter().any(|ending| has_ending(ending)) {
+            Self::from_proxmox(&file, given, &directory())
+        } else if UNSUPPORTED_EXTENSIONS.iter().any(|ending| has_ending(ending)) {
             bail!("{shown} is not a disk image: import an export of the VM (.ova), or its disk");
         } else {
             let disk = Disk { id: "disk".to_owned(), source: stem.clone(), ..Disk::default() };
@@ -116,8 +116,11 @@ impl Source {
         }
         for (disk, file) in source.vm.disks.iter_mut().zip(&source.disks) {
             let Some(file) = file else { continue };
-            // There is no doubt about a file that the user has chosen, or that came in one archive with its description.
-            disk.size = disk.size.filter(|_| !given.contains_key(&disk.id) && file.part.is_none());
+            // Skip the size check for a file that the user has chosen, or that is in the same archive as its
+            // description.
+            if given.contains_key(&disk.id) || file.part.is_some() {
+                disk.size = None;
+            }
         }
         if source.vm.name.is_empty() {
             source.vm.name = stem;
@@ -126,36 +129,36 @@ impl Source {
     }
 
     /// A VM with an OVF description, whose manifest has the same name.
-    fn described(description: &Stored, given: &Map, around: &Around, stem: &str) -> Result<Self> {
+    fn from_ovf(description: &SourceFile, given: &Map, location: &SearchLocation, stem: &str) -> Result<Self> {
         let vm = ovf::read(&description.text()?)?;
         let disks = locate(&vm, given, |disk| {
-            // The standard wants URLs, but not all programs know.
-            around.file(&disk.source).or_else(|| around.file(&basalt_client::Path::last_name(&disk.source)))
+            // The standard requires URL encoding, but not all exporters follow it.
+            location.file(&disk.source).or_else(|| location.file(&basalt_client::Path::last_name(&disk.source)))
         })?;
-        let sums = match around.file(&format!("{stem}.mf")) {
-            Some(file) => manifest::read(&file.text()?, |name| around.file(name)).context("has a wrong manifest")?,
+        let sums = match location.file(&format!("{stem}.mf")) {
+            Some(file) => manifest::read(&file.text()?, |name| location.file(name)).context("has a wrong manifest")?,
             None => Vec::new(),
         };
         Ok(Self { vm, disks, sums })
     }
 
     /// A Proxmox VM. Its file contains only volume names.
-    fn configured(description: &Stored, given: &Map, around: &Around) -> Result<Self> {
+    fn from_proxmox(description: &SourceFile, given: &Map, location: &SearchLocation) -> Result<Self> {
         let vm = proxmox::read(&description.text()?)?;
         let disks = locate(&vm, given, |disk| {
             let volume = disk.source.rsplit([':', '/']).next().unwrap_or_default();
-            let names = ENDINGS.iter().map(|ending| format!("{volume}{ending}"));
-            // This is how `vma extract` calls it.
-            names.chain([format!("disk-drive-{}.raw", disk.id)]).find_map(|name| around.file(&name))
+            let names = DISK_EXTENSIONS.iter().map(|ending| format!("{volume}{ending}"));
+            // `vma extract` uses this file name.
+            names.chain([format!("disk-drive-{}.raw", disk.id)]).find_map(|name| location.file(&name))
         })?;
         Ok(Self { vm, disks, sums: Vec::new() })
     }
 }
 
-/// The files of the disks: those that the user gives, or else what `find` finds.
-fn locate(vm: &Vm, given: &Map, find: impl Fn(&Disk) -> Option<Stored>) -> Result<Vec<Option<Stored>>> {
+/// Returns the file of each disk: the one that the user has given, or else the result of `find`.
+fn locate(vm: &Vm, given: &Map, find: impl Fn(&Disk) -> Option<SourceFile>) -> Result<Vec<Option<SourceFile>>> {
     let one = |disk: &Disk| match given.get(&disk.id) {
-        Some(file) => Stored::chosen(Path::new(file)).context("needs a disk").map(Some),
+        Some(file) => SourceFile::chosen(Path::new(file)).context("needs a disk").map(Some),
         None if disk.source.is_empty() => Ok(None),
         None => find(disk).map(Some).with_context(|| {
             let Disk { id, source, .. } = disk;
@@ -179,9 +182,11 @@ fn locate(vm: &Vm, given: &Map, find: impl Fn(&Disk) -> Option<Stored>) -> Resul
     Ok(files)
 }
 
-/// Checks that the file which was found for a disk holds one of the described size.
+/// Checks that the disk in `file` has the size that the description states.
 pub(super) fn check_size(disk: &Disk, file: &Path, size: u64) -> Result<()> {
-    let Some(described) = disk.size.filter(|described| described.abs_diff(size) >= ROUNDING) else { return Ok(()) };
+    let Some(described) = disk.size.filter(|described| described.abs_diff(size) >= SIZE_TOLERANCE) else {
+        return Ok(());
+    };
     let id = &disk.id;
     let file = file.display();
     let [size, described] = [size, described].map(output::bytes);

@@ -10,45 +10,46 @@ use anyhow::{Context as _, Result, bail, ensure};
 use basalt_client::text;
 use tar::{Header, PaxExtensions};
 
-/// Longest description in bytes.
+/// Maximum size of a description in bytes.
 const MAX_TEXT: u64 = 8 << 20;
-/// Blocks of a tar archive.
+/// Block size of a tar archive.
 const BLOCK: u64 = 512;
-/// Longest extension header, and most members.
+/// Maximum size of an extension header, and maximum number of archive members.
 const MAX_EXTENSION: u64 = 64 << 10;
 const MAX_MEMBERS: usize = 10_000;
 
 /// A file, or a member of an archive.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct Stored {
+pub(super) struct SourceFile {
     pub(super) path: PathBuf,
     /// Offset and length in the archive.
     pub(super) part: Option<(u64, u64)>,
 }
 
-impl Stored {
+impl SourceFile {
     /// A file that the user has chosen.
     pub(super) fn chosen(path: &Path) -> Result<Self> {
-        let facts = path.metadata().with_context(|| format!("cannot read {}", path.display()))?;
-        ensure!(!facts.is_dir(), "{} is a directory", path.display());
+        let metadata = path.metadata().with_context(|| format!("cannot read {}", path.display()))?;
+        ensure!(!metadata.is_dir(), "{} is a directory", path.display());
         Ok(Self { path: absolute(path)?, part: None })
     }
 
-    /// The file that a stranger names in this directory. The name may lead nowhere else, be it by itself or by a link.
+    /// Looks up an untrusted file name in a directory. Paths and symlinks are refused, since they could lead outside
+    /// it.
     pub(super) fn beside(directory: &Path, name: &str) -> Option<Self> {
         let path = directory.join(name);
         let is_name = Path::new(name).file_name() == Some(OsStr::new(name));
-        let is_file = is_name && path.symlink_metadata().is_ok_and(|facts| facts.is_file());
+        let is_file = is_name && path.symlink_metadata().is_ok_and(|metadata| metadata.is_file());
         is_file.then_some(Self { path, part: None })
     }
 
-    /// Whether both are one file, under whichever names.
+    /// Whether both refer to the same inode and range, regardless of their paths.
     pub(super) fn is(&self, other: &Self) -> bool {
-        let inode = |file: &Self| file.path.metadata().ok().map(|facts| (facts.dev(), facts.ino()));
+        let inode = |file: &Self| file.path.metadata().ok().map(|metadata| (metadata.dev(), metadata.ino()));
         self.part == other.part && inode(self).is_some_and(|own| inode(other) == Some(own))
     }
 
-    /// Opens it at its beginning.
+    /// Opens a reader for the content of the file or archive member.
     pub(super) fn open(&self) -> io::Result<io::Take<File>> {
         let mut file = File::open(&self.path)?;
         let (offset, length) = self.part.unwrap_or((0, u64::MAX));
@@ -64,10 +65,10 @@ impl Stored {
         }
     }
 
-    /// The first bytes, as many as there are up to `most`.
-    pub(super) fn head(&self, most: u64) -> Result<Vec<u8>> {
+    /// The first bytes, as many as there are up to `max_size`.
+    pub(super) fn head(&self, max_size: u64) -> Result<Vec<u8>> {
         let mut bytes = Vec::new();
-        let read = self.open().and_then(|file| file.take(most).read_to_end(&mut bytes));
+        let read = self.open().and_then(|file| file.take(max_size).read_to_end(&mut bytes));
         read.with_context(|| format!("cannot read {}", self.path.display()))?;
         Ok(bytes)
     }
@@ -83,15 +84,15 @@ impl Stored {
 /// Lists the files in a tar archive.
 ///
 /// # Errors
-/// Says what is wrong with it, as the end of a sentence about the file.
-pub(super) fn members(archive: &Path) -> Result<Vec<(String, Stored)>> {
+/// The error text continues a sentence that begins with the file name.
+pub(super) fn members(archive: &Path) -> Result<Vec<(String, SourceFile)>> {
     let mut file = File::open(archive).context("cannot be read")?;
     let length = file.metadata().context("cannot be read")?.len();
     let mut members = Vec::new();
     let mut at = 0;
-    // What extension headers say of the next member.
+    // The name and size that extension headers specify for the next member.
     let mut name = None;
-    let mut long = None;
+    let mut extended_size = None;
     while members.len() < MAX_MEMBERS {
         let mut header = Header::new_old();
         file.seek(SeekFrom::Start(at)).context("cannot be read")?;
@@ -99,13 +100,13 @@ pub(super) fn members(archive: &Path) -> Result<Vec<(String, Stored)>> {
         if header.as_bytes().iter().all(|byte| *byte == 0) {
             return Ok(members);
         }
-        let mut again = header.clone();
-        again.set_cksum();
-        ensure!(header.cksum().ok() == again.cksum().ok(), "is damaged");
+        let mut recomputed = header.clone();
+        recomputed.set_cksum();
+        ensure!(header.cksum().ok() == recomputed.cksum().ok(), "is damaged");
         let kind = header.entry_type();
         let is_extension = kind.is_gnu_longname() || kind.is_pax_local_extensions();
         let own = header.entry_size().context("is damaged")?;
-        let size = if is_extension { own } else { long.take().unwrap_or(own) };
+        let size = if is_extension { own } else { extended_size.take().unwrap_or(own) };
         let start = at + BLOCK;
         let end = start.checked_add(size).filter(|end| *end <= length).context("is cut off")?;
         if is_extension {
@@ -118,7 +119,7 @@ pub(super) fn members(archive: &Path) -> Result<Vec<(String, Stored)>> {
                 for record in PaxExtensions::new(&bytes).flatten() {
                     match (record.key(), record.value()) {
                         (Ok("path"), Ok(value)) => name = Some(value.to_owned()),
-                        (Ok("size"), Ok(value)) => long = value.parse().ok(),
+                        (Ok("size"), Ok(value)) => extended_size = value.parse().ok(),
                         _ => {}
                     }
                 }
@@ -126,7 +127,7 @@ pub(super) fn members(archive: &Path) -> Result<Vec<(String, Stored)>> {
         } else {
             let name = name.take().unwrap_or_else(|| String::from_utf8_lossy(&header.path_bytes()).into_owned());
             if kind.is_file() {
-                let member = Stored { path: archive.to_owned(), part: Some((start, size)) };
+                let member = SourceFile { path: archive.to_owned(), part: Some((start, size)) };
                 members.push((name.trim_start_matches("./").to_owned(), member));
             }
         }
@@ -156,11 +157,15 @@ mod tests {
     #[test]
     fn members_are_read_in_place() {
         let directory = tempfile::tempdir().unwrap();
-        let long = "x".repeat(150);
-        let path = archive(directory.path(), &[("web.ovf", b"<a/>"), (long.as_str(), &[7; 1000]), ("empty", b"")]);
+        let extended_size = "x".repeat(150);
+        let path =
+            archive(directory.path(), &[("web.ovf", b"<a/>"), (extended_size.as_str(), &[7; 1000]), ("empty", b"")]);
         let members = members(&path).unwrap();
         let found: Vec<_> = members.iter().map(|(name, file)| (name.as_str(), file.head(2000).unwrap())).collect();
-        assert_eq!(found, [("web.ovf", b"<a/>".to_vec()), (long.as_str(), vec![7; 1000]), ("empty", Vec::new())]);
+        assert_eq!(
+            found,
+            [("web.ovf", b"<a/>".to_vec()), (extended_size.as_str(), vec![7; 1000]), ("empty", Vec::new())]
+        );
         assert_eq!((members[0].1.text().unwrap().as_str(), members[1].1.length().unwrap()), ("<a/>", 1000));
     }
 
@@ -190,8 +195,8 @@ mod tests {
         std::os::unix::fs::symlink("../secret", inner.join("link")).unwrap();
         let secret = directory.path().join("secret");
         for name in ["../secret", "link", "sub/disk", "sub", "", "..", "disk/", secret.to_str().unwrap()] {
-            assert_eq!(Stored::beside(&inner, name), None, "{name}");
+            assert_eq!(SourceFile::beside(&inner, name), None, "{name}");
         }
-        assert_eq!(Stored::beside(&inner, "disk").unwrap().path, inner.join("disk"));
+        assert_eq!(SourceFile::beside(&inner, "disk").unwrap().path, inner.join("disk"));
     }
 }

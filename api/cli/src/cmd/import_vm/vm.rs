@@ -6,45 +6,44 @@ use clap::ValueEnum;
 /// The key that keeps an instance from being deleted.
 pub(super) const PROTECTED: &str = "security.protection.delete";
 
-/// What a description says of a VM.
+/// The properties of a VM, as read from its description.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(super) struct Vm {
-    /// As people wrote it.
+    /// The original name, which may not be a valid instance name.
     pub(super) name: String,
     pub(super) description: String,
     pub(super) cpus: Option<u64>,
     /// In bytes.
     pub(super) memory: Option<u64>,
     pub(super) firmware: Option<Firmware>,
-    /// Whether its firmware started only signed systems.
+    /// Whether Secure Boot was enabled.
     pub(super) secure_boot: bool,
     pub(super) is_windows: bool,
-    /// Whether that is Windows 7, Server 2008 R2 or older.
+    /// Whether the guest is Windows 7, Server 2008 R2 or older.
     pub(super) is_old_windows: bool,
     pub(super) has_tpm: bool,
-    /// Whether it is known to have no interfaces.
+    /// Whether the VM is known to have no network interfaces.
     pub(super) is_isolated: bool,
-    /// More keys for its instance.
+    /// Additional configuration keys for the instance.
     pub(super) config: Map,
-    /// The one that it starts from comes first.
+    /// The boot disk comes first.
     pub(super) disks: Vec<Disk>,
     pub(super) nics: Vec<Nic>,
-    /// What it had besides, in plain words.
+    /// Descriptions of the devices and settings that are not imported.
     pub(super) left_out: Vec<String>,
 }
 
-/// A disk.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(super) struct Disk {
-    /// What the description calls it.
+    /// The name of the disk in the description.
     pub(super) id: String,
-    /// Its file or volume, in the words of the description. Empty for a disk without content.
+    /// The file or volume that the description names. Empty for a disk without content.
     pub(super) source: String,
-    /// The size in bytes that its file has to have, if that is known.
+    /// The expected size of the disk in bytes, if known.
     pub(super) size: Option<u64>,
-    /// Its bus, if there is the same one here.
+    /// The original bus, if Basalt supports it.
     pub(super) bus: Option<Bus>,
-    /// More keys for its device.
+    /// Additional keys for the disk device.
     pub(super) keys: Map,
 }
 
@@ -52,11 +51,11 @@ pub(super) struct Disk {
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(super) struct Nic {
     pub(super) mac: Option<String>,
-    /// The network that it was on.
+    /// The name of the original network.
     pub(super) network: String,
-    /// Whether its cable was pulled.
+    /// Whether the interface was disconnected.
     pub(super) is_down: bool,
-    /// More keys for its device.
+    /// Additional keys for the NIC device.
     pub(super) keys: Map,
 }
 
@@ -90,19 +89,19 @@ impl Bus {
 }
 
 impl Vm {
-    /// Gives its instance a key.
+    /// Sets a configuration key of the instance.
     pub(super) fn set(&mut self, key: &str, value: impl std::fmt::Display) {
         self.config.insert(key.to_owned(), value.to_string());
     }
 
-    /// Adds an interface whose cable was pulled.
+    /// Adds a disconnected interface.
     pub(super) fn add_disconnected(&mut self, id: &str, mac: Option<String>, network: String) {
         let address = mac.as_ref().map(|mac| format!(" ({mac})")).unwrap_or_default();
         self.leave_out(format!("the disconnected interface {id}{address}"));
         self.nics.push(Nic { mac, network, is_down: true, keys: Map::new() });
     }
 
-    /// Adds something that the VM had, unless that is known.
+    /// Records a device or setting that is not imported, unless it is already listed.
     pub(super) fn leave_out(&mut self, what: impl Into<String>) {
         let what = what.into();
         if !self.left_out.contains(&what) {
@@ -111,16 +110,19 @@ impl Vm {
     }
 }
 
-/// Parses the MAC address of one interface, with or without separators. Exports that hide it have all ones or all
-/// zeros.
+/// Parses a unicast MAC address, with or without separators. Returns `None` for all ones or all zeros, which exports
+/// use to hide the address.
 pub(super) fn mac(text: &str) -> Option<String> {
     let digits: String = text.trim().chars().filter(|c| !matches!(c, ':' | '-' | '.')).collect();
-    let is_whole = digits.len() == 12 && digits.bytes().all(|digit| digit.is_ascii_hexdigit());
-    let number = u64::from_str_radix(&digits, 16).ok().filter(|_| is_whole)?;
+    let is_valid = digits.len() == 12 && digits.bytes().all(|digit| digit.is_ascii_hexdigit());
+    if !is_valid {
+        return None;
+    }
+    let number = u64::from_str_radix(&digits, 16).ok()?;
     let bytes = number.to_be_bytes();
-    let is_of_many = bytes[2] & 1 == 1;
+    let is_multicast = bytes[2] & 1 == 1;
     let text: Vec<String> = bytes[2..].iter().map(|byte| format!("{byte:02x}")).collect();
-    (number != 0 && !is_of_many).then(|| text.join(":"))
+    (number != 0 && !is_multicast).then(|| text.join(":"))
 }
 
 #[cfg(test)]

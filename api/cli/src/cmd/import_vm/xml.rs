@@ -1,16 +1,16 @@
-//! XML of strangers as a tree of elements. Prefixes are left out: programs choose them freely, and the names alone are
-//! clear.
+//! Parses untrusted XML into a tree of elements. Namespace prefixes are dropped: exporters choose them freely, and the
+//! local names are unambiguous.
 //!
-//! Documents cannot define entities, so that a small one cannot become a huge one.
+//! Entity definitions are refused, which prevents entity expansion attacks.
 
 use anyhow::{Context as _, Result, bail, ensure};
 use xmlparser::{ElementEnd, Token, Tokenizer};
 
-/// Deepest nesting, and most elements.
-const DEPTH: usize = 64;
-const ELEMENTS: usize = 100_000;
+/// Maximum nesting depth, and maximum number of elements.
+const MAX_DEPTH: usize = 64;
+const MAX_ELEMENTS: usize = 100_000;
 
-/// An element with all that is in it.
+/// An element with its attributes, text and children.
 #[derive(Debug, Default)]
 pub(super) struct Element {
     pub(super) name: String,
@@ -23,7 +23,7 @@ impl Element {
     /// Parses a document.
     ///
     /// # Errors
-    /// Says what is wrong with it, as the end of a sentence about the file.
+    /// The error text continues a sentence that begins with the file name.
     pub(super) fn parse(text: &str) -> Result<Self> {
         let text = text.trim_start_matches('\u{feff}').trim_start();
         let mut open: Vec<Element> = Vec::new();
@@ -32,7 +32,10 @@ impl Element {
             match token.context("is not XML")? {
                 Token::ElementStart { local, .. } => {
                     count += 1;
-                    ensure!(open.len() < DEPTH && count <= ELEMENTS, "has too many elements, or is nested too deeply");
+                    ensure!(
+                        open.len() < MAX_DEPTH && count <= MAX_ELEMENTS,
+                        "has too many elements, or is nested too deeply"
+                    );
                     open.push(Element { name: local.as_str().to_owned(), ..Element::default() });
                 }
                 Token::Attribute { local, value, .. } => {
@@ -79,7 +82,7 @@ impl Element {
         self.text.trim()
     }
 
-    /// The elements of this name that are directly in this one.
+    /// Returns the direct children with this name.
     pub(super) fn all<'a>(&'a self, name: &'a str) -> impl Iterator<Item = &'a Element> {
         self.children.iter().filter(move |child| child.name == name)
     }
@@ -95,7 +98,7 @@ impl Element {
     }
 }
 
-/// Replaces references to characters. Others would need a definition.
+/// Replaces character references and the predefined entities. Any other entity is an error.
 fn decoded(text: &str) -> Result<String> {
     let mut parts = text.split('&');
     let mut out = parts.next().unwrap_or_default().to_owned();
@@ -138,7 +141,7 @@ mod tests {
         let bomb = "<!DOCTYPE a [<!ENTITY x 'xxxxxxxxxx'><!ENTITY y '&x;&x;&x;&x;'>]><a>&y;</a>";
         let outside = "<!DOCTYPE a SYSTEM \"file:///etc/passwd\"><a/>";
         let deep = "<a>".repeat(1 << 20);
-        let long = format!("<a>{}</a>", "<b/>".repeat(ELEMENTS + 1));
+        let long = format!("<a>{}</a>", "<b/>".repeat(MAX_ELEMENTS + 1));
         for (text, why) in [
             (bomb, "document type"),
             (outside, "document type"),

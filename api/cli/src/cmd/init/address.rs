@@ -10,7 +10,7 @@ const PORT: u16 = 8443;
 const DEFAULT_ROUTE: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::new(192, 0, 2, 1)), 9);
 
 /// `host:port`, with the default port if there is none.
-pub(crate) fn complete(address: &str) -> String {
+pub(crate) fn with_default_port(address: &str) -> String {
     let address = address.trim_prefix("https://");
     match address.parse::<IpAddr>() {
         Ok(ip) => SocketAddr::new(ip, PORT).to_string(),
@@ -21,8 +21,8 @@ pub(crate) fn complete(address: &str) -> String {
 
 /// The address that the member listens on, else the address of the default route, else that of any interface.
 pub(crate) async fn of_this_host(client: &Client) -> Result<String> {
-    let said = client.server().await?.value.environment.and_then(|e| e.addresses.into_iter().next());
-    Ok(said.filter(|address| !address.is_empty()).unwrap_or_else(|| guess(&[DEFAULT_ROUTE])))
+    let configured = client.server().await?.value.environment.and_then(|e| e.addresses.into_iter().next());
+    Ok(configured.filter(|address| !address.is_empty()).unwrap_or_else(|| guess(&[DEFAULT_ROUTE])))
 }
 
 /// The local address on the route to `addresses`.
@@ -33,7 +33,8 @@ pub(crate) fn towards(addresses: &[String]) -> String {
 
 fn guess(targets: &[SocketAddr]) -> String {
     let routed = targets.iter().find_map(|target| source(*target));
-    let ip = routed.or_else(|| source(DEFAULT_ROUTE)).or_else(of_interface).unwrap_or(Ipv4Addr::LOCALHOST.into());
+    let ip =
+        routed.or_else(|| source(DEFAULT_ROUTE)).or_else(first_interface_address).unwrap_or(Ipv4Addr::LOCALHOST.into());
     SocketAddr::new(ip, PORT).to_string()
 }
 
@@ -45,7 +46,7 @@ fn source(target: SocketAddr) -> Option<IpAddr> {
     Some(socket.local_addr().ok()?.ip()).filter(|ip| !ip.is_unspecified())
 }
 
-fn of_interface() -> Option<IpAddr> {
+fn first_interface_address() -> Option<IpAddr> {
     let addresses = nix::ifaddrs::getifaddrs().ok()?;
     addresses
         .filter_map(|interface| Some(IpAddr::V4(interface.address?.as_sockaddr_in()?.ip())))
@@ -58,10 +59,10 @@ mod tests {
 
     #[test]
     fn the_port_is_added_once() {
-        assert_eq!(complete("10.0.0.1"), "10.0.0.1:8443");
-        assert_eq!(complete("https://10.0.0.1:9443"), "10.0.0.1:9443");
-        assert_eq!(complete("node1.example"), "node1.example:8443");
-        assert_eq!(complete("fd00::1"), "[fd00::1]:8443");
+        assert_eq!(with_default_port("10.0.0.1"), "10.0.0.1:8443");
+        assert_eq!(with_default_port("https://10.0.0.1:9443"), "10.0.0.1:9443");
+        assert_eq!(with_default_port("node1.example"), "node1.example:8443");
+        assert_eq!(with_default_port("fd00::1"), "[fd00::1]:8443");
     }
 
     #[test]

@@ -7,18 +7,18 @@ use basalt_client::{Client, Token};
 use basalt_types::cluster::JoinToken;
 
 use super::address;
-use super::plan::{self, BRIDGE, Begin, POOL, Plan, Resources};
+use super::plan::{self, BRIDGE, Membership, POOL, Plan, Resources};
 
 pub(crate) async fn plan(client: &Client) -> Result<Plan> {
     if yes("Join an existing cluster?", false)? {
         let token = checked("Join token (run `basalt cluster token NAME` on a member)", None, JoinToken::decode)?;
-        let usual = address::towards(&token.addresses);
-        let address = address::complete(&ask("Address of this member's API", Some(&usual))?);
-        return Ok(Plan { begin: Begin::Join { token, address }, resources: Resources::default() });
+        let default = address::towards(&token.addresses);
+        let address = address::with_default_port(&ask("Address of this member's API", Some(&default))?);
+        return Ok(Plan { begin: Membership::Join { token, address }, resources: Resources::default() });
     }
     let name = ask("Name of this member", Some(&plan::host_name()?))?;
-    let usual = address::of_this_host(client).await?;
-    let address = address::complete(&ask("Address of this member's API", Some(&usual))?);
+    let default = address::of_this_host(client).await?;
+    let address = address::with_default_port(&ask("Address of this member's API", Some(&default))?);
     let mut resources = Resources::default();
     let driver = plan::best_driver(client).await?;
     let question = format!("Storage driver ({})", plan::DRIVERS.join(", "));
@@ -53,11 +53,11 @@ pub(crate) async fn plan(client: &Client) -> Result<Plan> {
     }
     resources.profiles.push(plan::default_profile(&pool.name, bridge.as_deref()));
     resources.pools.push(pool);
-    Ok(Plan { begin: Begin::Bootstrap { name, address }, resources })
+    Ok(Plan { begin: Membership::Bootstrap { name, address }, resources })
 }
 
-pub(in crate::cmd) fn yes(question: &str, usual: bool) -> Result<bool> {
-    let shown = if usual { "yes" } else { "no" };
+pub(in crate::cmd) fn yes(question: &str, default: bool) -> Result<bool> {
+    let shown = if default { "yes" } else { "no" };
     checked(&format!("{question} (yes/no)"), Some(shown), |answer| match answer.to_ascii_lowercase().as_str() {
         "y" | "yes" => Ok(true),
         "n" | "no" => Ok(false),
@@ -65,20 +65,20 @@ pub(in crate::cmd) fn yes(question: &str, usual: bool) -> Result<bool> {
     })
 }
 
-pub(in crate::cmd) fn ask(question: &str, usual: Option<&str>) -> Result<String> {
-    checked(question, usual, |answer| Ok::<_, String>(answer.to_owned()))
+pub(in crate::cmd) fn ask(question: &str, default: Option<&str>) -> Result<String> {
+    checked(question, default, |answer| Ok::<_, String>(answer.to_owned()))
 }
 
 /// Repeats the question until `check` accepts the answer.
 pub(in crate::cmd) fn checked<T, E: std::fmt::Display>(
     question: &str,
-    usual: Option<&str>,
+    default: Option<&str>,
     check: impl Fn(&str) -> Result<T, E>,
 ) -> Result<T> {
     let mut out = io::stdout().lock();
     loop {
-        match usual {
-            Some(usual) if !usual.is_empty() => write!(out, "{question} [{usual}]: ")?,
+        match default {
+            Some(default) if !default.is_empty() => write!(out, "{question} [{default}]: ")?,
             _ => write!(out, "{question}: ")?,
         }
         out.flush()?;
@@ -86,8 +86,8 @@ pub(in crate::cmd) fn checked<T, E: std::fmt::Display>(
         if io::stdin().lock().read_line(&mut line)? == 0 {
             bail!("standard input ended before all questions were answered");
         }
-        let answer = match (line.trim(), usual) {
-            ("", Some(usual)) => usual,
+        let answer = match (line.trim(), default) {
+            ("", Some(default)) => default,
             ("", None) => continue,
             (answer, _) => answer,
         };

@@ -23,14 +23,14 @@ pub(crate) const CEPH_USER: &str = "ceph.user.name";
 
 /// How this host becomes part of a cluster.
 #[derive(Debug, Clone, PartialEq)]
-pub(crate) enum Begin {
+pub(crate) enum Membership {
     Bootstrap { name: String, address: String },
     Join { token: JoinToken, address: String },
 }
 
 #[derive(Debug, Clone, PartialEq)]
 pub(crate) struct Plan {
-    pub(crate) begin: Begin,
+    pub(crate) begin: Membership,
     pub(crate) resources: Resources,
 }
 
@@ -71,7 +71,8 @@ pub(crate) struct OwnedNetwork {
     pub(crate) network: NetworkPost,
 }
 
-/// A network in a preseed. Flattening a [`NetworkPost`] into it would lose which fields exist.
+/// A network in a preseed. `serde(flatten)` of a [`NetworkPost`] would hide the field names from the check for unknown
+/// fields.
 #[derive(Debug, Default, Deserialize)]
 #[serde(default)]
 struct NetworkSection {
@@ -111,7 +112,7 @@ pub(crate) async fn best_driver(client: &Client) -> Result<String> {
     Ok(best_of(&found).to_owned())
 }
 
-/// Plain directories are always possible.
+/// Returns the best of the drivers found. `dir` is always available.
 fn best_of(found: &[&str]) -> &'static str {
     DRIVERS.into_iter().find(|driver| found.contains(driver)).unwrap_or("dir")
 }

@@ -1,4 +1,4 @@
-//! Preseeds in the format of LXD and Incus. Their programs print every field, so an empty one has no effect.
+//! Preseeds in the format of LXD and Incus. Their tools print every field, so empty fields are ignored.
 
 use anyhow::{Context as _, Result, bail, ensure};
 use basalt_client::{Client, Token};
@@ -14,7 +14,7 @@ use serde::Deserialize;
 use serde_json::json;
 
 use super::address;
-use super::plan::{Begin, OwnedNetwork, Plan, Resources, Volume, host_name};
+use super::plan::{Membership, OwnedNetwork, Plan, Resources, Volume, host_name};
 use crate::cmd::trust::der_base64;
 use crate::yaml;
 
@@ -52,7 +52,7 @@ struct Cluster {
     server_address: String,
     cluster_token: String,
     member_config: Vec<MemberKey>,
-    /// The token replaces these four.
+    /// These four fields are not used: `cluster_token` replaces them.
     cluster_address: String,
     cluster_certificate: String,
     cluster_certificate_path: String,
@@ -98,7 +98,7 @@ impl Preseed {
     }
 
     pub(super) async fn into_plan(mut self, client: &Client) -> Result<Plan> {
-        // A preseed for a single server of LXD or Incus has no such section.
+        // A preseed for a standalone LXD or Incus server has no `cluster` section, which then has its defaults.
         let begin = std::mem::take(&mut self.cluster).into_begin(client).await?;
         for wanted in self.certificates.iter_mut().filter(|wanted| wanted.certificate.contains("-----BEGIN")) {
             wanted.certificate =
@@ -120,7 +120,7 @@ impl Preseed {
             certificates: self.certificates,
             groups: self.cluster_groups,
         };
-        if matches!(begin, Begin::Join { .. }) && resources != Resources::default() {
+        if matches!(begin, Membership::Join { .. }) && resources != Resources::default() {
             bail!("preseed: a joining host is configured by the cluster; remove all sections except `cluster`");
         }
         Ok(Plan { begin, resources })
@@ -145,22 +145,22 @@ impl Cluster {
         Ok(())
     }
 
-    async fn into_begin(self, client: &Client) -> Result<Begin> {
+    async fn into_begin(self, client: &Client) -> Result<Membership> {
         let [name, address] = [self.server_name, self.server_address].map(|text| (!text.is_empty()).then_some(text));
-        let address = address.map(|address| address::complete(&address));
+        let address = address.map(|address| address::with_default_port(&address));
         if !self.cluster_token.is_empty() {
             let token = JoinToken::decode(&self.cluster_token)?;
             if let Some(name) = name.filter(|name| *name != token.server_name) {
                 bail!("preseed: the token is for the member {:?}, not {name:?}", token.server_name);
             }
             let address = address.unwrap_or_else(|| address::towards(&token.addresses));
-            return Ok(Begin::Join { token, address });
+            return Ok(Membership::Join { token, address });
         }
         let address = match address {
             Some(address) => address,
             None => address::of_this_host(client).await?,
         };
-        Ok(Begin::Bootstrap { name: name.map_or_else(host_name, Ok)?, address })
+        Ok(Membership::Bootstrap { name: name.map_or_else(host_name, Ok)?, address })
     }
 }
 

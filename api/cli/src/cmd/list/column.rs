@@ -1,4 +1,4 @@
-//! Columns of the list of instances: a letter for each usual one, or a configuration key.
+//! Columns of the instance list: built-in columns, which are selected by letter, and configuration keys.
 
 use anyhow::{Result, bail};
 use basalt_types::instance::Full;
@@ -8,19 +8,19 @@ use crate::output;
 pub(super) struct Column {
     pub(super) heading: String,
     source: Source,
-    /// Most characters of a cell.
+    /// Maximum number of characters in a cell.
     width: Option<usize>,
 }
 
 enum Source {
-    Usual(fn(&Full) -> String),
+    BuiltIn(fn(&Full) -> String),
     Key(String),
     Device { name: String, key: String },
 }
 
-type Usual = (char, &'static str, fn(&Full) -> String);
+type BuiltIn = (char, &'static str, fn(&Full) -> String);
 
-const USUAL: &[Usual] = &[
+const BUILT_IN_COLUMNS: &[BuiltIn] = &[
     ('n', "NAME", |i| i.instance.name.clone()),
     ('s', "STATE", |i| i.instance.status.to_uppercase()),
     ('4', "IPV4", |i| addresses(i, "inet")),
@@ -54,13 +54,17 @@ pub(super) fn parse(text: &str) -> Result<Vec<Column>> {
     let mut columns = Vec::new();
     for entry in text.split(',') {
         if entry.contains(['.', ':']) {
-            columns.push(of_key(entry)?);
+            columns.push(parse_key_column(entry)?);
             continue;
         }
         for letter in entry.chars() {
-            match USUAL.iter().find(|(known, ..)| *known == letter) {
+            match BUILT_IN_COLUMNS.iter().find(|(known, ..)| *known == letter) {
                 Some((_, heading, cell)) => {
-                    columns.push(Column { heading: (*heading).to_owned(), source: Source::Usual(*cell), width: None });
+                    columns.push(Column {
+                        heading: (*heading).to_owned(),
+                        source: Source::BuiltIn(*cell),
+                        width: None,
+                    });
                 }
                 None => bail!("unknown column {letter:?}: see `basalt list --help`"),
             }
@@ -70,7 +74,7 @@ pub(super) fn parse(text: &str) -> Result<Vec<Column>> {
 }
 
 /// Parses `[config:]KEY[:HEADING[:WIDTH]]` or `devices:DEVICE.KEY[:HEADING[:WIDTH]]`.
-fn of_key(entry: &str) -> Result<Column> {
+fn parse_key_column(entry: &str) -> Result<Column> {
     let (of_device, rest) = match (entry.strip_prefix("devices:"), entry.strip_prefix("config:")) {
         (Some(rest), _) => (true, rest),
         (None, Some(rest)) => (false, rest),
@@ -97,14 +101,14 @@ fn of_key(entry: &str) -> Result<Column> {
 
 impl Column {
     pub(super) fn cell(&self, full: &Full) -> String {
-        let plain = &full.instance;
+        let instance = &full.instance;
         let text = match &self.source {
-            Source::Usual(cell) => cell(full),
+            Source::BuiltIn(cell) => cell(full),
             Source::Key(key) => {
-                plain.config.get(key).or_else(|| plain.expanded_config.get(key)).cloned().unwrap_or_default()
+                instance.config.get(key).or_else(|| instance.expanded_config.get(key)).cloned().unwrap_or_default()
             }
             Source::Device { name, key } => {
-                plain.expanded_devices.get(name).and_then(|device| device.get(key)).cloned().unwrap_or_default()
+                instance.expanded_devices.get(name).and_then(|device| device.get(key)).cloned().unwrap_or_default()
             }
         };
         match self.width {

@@ -9,7 +9,7 @@ pub(super) enum Filter {
     Key { key: String, value: String, pattern: Option<Regex> },
 }
 
-/// A pattern for the whole text, unless it has its own anchors. `None` if it is not valid.
+/// Compiles a pattern that must match the whole text, unless it has its own anchors. `None` if it is not valid.
 fn pattern(text: &str) -> Option<Regex> {
     let whole = if text.contains(['^', '$']) { text.to_owned() } else { format!("^(?:{text})$") };
     RegexBuilder::new(&whole).case_insensitive(true).build().ok()
@@ -24,39 +24,39 @@ impl Filter {
     }
 
     pub(super) fn matches(&self, full: &Full) -> bool {
-        let plain = &full.instance;
+        let instance = &full.instance;
         let (key, value, pattern) = match self {
             Self::Name { beginning, pattern } => {
-                let matched = pattern.as_ref().is_some_and(|pattern| pattern.is_match(&plain.name));
-                return matched || plain.name.starts_with(beginning.as_str());
+                let matched = pattern.as_ref().is_some_and(|pattern| pattern.is_match(&instance.name));
+                return matched || instance.name.starts_with(beginning.as_str());
             }
             Self::Key { key, value, pattern } => (key.as_str(), value, pattern),
         };
-        let is = |text: &str| {
+        let is_match = |text: &str| {
             text.eq_ignore_ascii_case(value) || pattern.as_ref().is_some_and(|pattern| pattern.is_match(text))
         };
         match key {
-            "name" => is(&plain.name),
-            "status" | "state" => is(&plain.status),
-            "type" => is(&plain.kind),
-            "location" => is(&plain.location),
-            "project" => is(&plain.project),
-            "architecture" => is(&plain.architecture),
-            "profile" => plain.profiles.iter().any(|profile| is(profile)),
+            "name" => is_match(&instance.name),
+            "status" | "state" => is_match(&instance.status),
+            "type" => is_match(&instance.kind),
+            "location" => is_match(&instance.location),
+            "project" => is_match(&instance.project),
+            "architecture" => is_match(&instance.architecture),
+            "profile" => instance.profiles.iter().any(|profile| is_match(profile)),
             "image" => {
-                plain.config.get("volatile.base_image").is_some_and(|image| image.starts_with(value.as_str()))
-                    || plain.config.get("image.description").is_some_and(|text| is(text))
+                instance.config.get("volatile.base_image").is_some_and(|image| image.starts_with(value.as_str()))
+                    || instance.config.get("image.description").is_some_and(|text| is_match(text))
             }
-            // The whole name of a key never means a longer one.
-            key => match plain.expanded_config.get(key) {
-                Some(text) => is(text),
-                None => plain.expanded_config.iter().any(|(long, text)| is_short_for(key, long) && is(text)),
+            // A key that exists is never treated as the abbreviation of a longer key.
+            key => match instance.expanded_config.get(key) {
+                Some(text) => is_match(text),
+                None => instance.expanded_config.iter().any(|(long, text)| is_short_for(key, long) && is_match(text)),
             },
         }
     }
 }
 
-/// Whether each part of `short` begins the same part of `key`, as `u.colour` does for `user.colour`.
+/// Whether each dotted part of `short` is a prefix of that part of `key`, as with `u.colour` and `user.colour`.
 fn is_short_for(short: &str, key: &str) -> bool {
     let short: Vec<&str> = short.split('.').collect();
     let key: Vec<&str> = key.split('.').collect();

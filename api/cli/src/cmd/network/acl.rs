@@ -96,7 +96,7 @@ pub(super) async fn run(context: &Context, command: Command) -> Result<()> {
         Command::List { output } => list(&client, output).await,
         Command::Show { name } => object::show::<Acl>(&client, path(&name)).await,
         Command::Create { name, pairs, description } => {
-            let acl = Acl { name: name.clone(), ..resource::described(&pairs, description)? };
+            let acl = Acl { name: name.clone(), ..resource::new_object(&pairs, description)? };
             resource::create(&client, Path::of("network-acls"), &acl).await?;
             context.say(format!("Created network ACL {name}"))
         }

@@ -64,7 +64,7 @@ pub(super) async fn run(context: &Context, command: Command) -> Result<()> {
         Command::List { output } => list(&client, output).await,
         Command::Show { name } => object::show::<AddressSet>(&client, path(&name)).await,
         Command::Create { name, pairs, description } => {
-            let wanted = AddressSet { name: name.clone(), ..resource::described(&pairs, description)? };
+            let wanted = AddressSet { name: name.clone(), ..resource::new_object(&pairs, description)? };
             resource::create(&client, Path::of("network-address-sets"), &wanted).await?;
             context.say(format!("Created network address set {name}"))
         }
@@ -91,8 +91,8 @@ pub(super) async fn run(context: &Context, command: Command) -> Result<()> {
 }
 
 fn remove(set: &mut AddressSet, addresses: &[String]) -> Result<()> {
-    if let Some(stranger) = addresses.iter().find(|address| !set.addresses.contains(address)) {
-        bail!("{stranger} is not in the set");
+    if let Some(unknown) = addresses.iter().find(|address| !set.addresses.contains(address)) {
+        bail!("{unknown} is not in the set");
     }
     set.addresses.retain(|address| !addresses.contains(address));
     Ok(())

@@ -54,10 +54,10 @@ pub(super) async fn detach(client: &Client, wanted: Detach, owner: Owner) -> Res
 
 fn find(devices: &Devices, wanted: &Detach) -> Result<String> {
     let Detach { network, owner, device } = wanted;
-    let on_it = devices.iter().filter(|(name, keys)| {
+    let on_network = devices.iter().filter(|(name, keys)| {
         keys.get("network") == Some(network) && device.as_ref().is_none_or(|device| device == *name)
     });
-    let found: Vec<&String> = on_it.map(|(name, _)| name).collect();
+    let found: Vec<&String> = on_network.map(|(name, _)| name).collect();
     match found[..] {
         [one] => Ok(one.clone()),
         [] => bail!("{owner} has no such device of its own on network {network}"),

@@ -86,7 +86,7 @@ pub(crate) enum PortCommand {
 }
 
 fn path(network: &str, listen: &str) -> Path {
-    resource::of(network, "load-balancers").segment(listen)
+    resource::collection_path(network, "load-balancers").segment(listen)
 }
 
 pub(super) async fn run(context: &Context, command: Command) -> Result<()> {
@@ -99,8 +99,8 @@ pub(super) async fn run(context: &Context, command: Command) -> Result<()> {
         Command::Info { network, listen_address } => info(context, &client, path(&network, &listen_address)).await,
         Command::Create { network, listen_address, pairs, description } => {
             let listen = listen_address.clone();
-            let wanted = Balancer { listen_address, ..resource::described(&pairs, description)? };
-            resource::create(&client, resource::of(&network, "load-balancers"), &wanted).await?;
+            let wanted = Balancer { listen_address, ..resource::new_object(&pairs, description)? };
+            resource::create(&client, resource::collection_path(&network, "load-balancers"), &wanted).await?;
             context.say(format!("Created load balancer {listen}"))
         }
         Command::Edit { network, listen_address } => {
@@ -175,7 +175,8 @@ async fn port(client: &Client, command: PortCommand) -> Result<()> {
 }
 
 async fn list(client: &Client, network: &str, output: Output) -> Result<()> {
-    let balancers: Vec<Balancer> = client.get(resource::of(network, "load-balancers").with("recursion", "1")).await?;
+    let balancers: Vec<Balancer> =
+        client.get(resource::collection_path(network, "load-balancers").with("recursion", "1")).await?;
     output.list(&balancers, || {
         let mut table = Table::new(["LISTEN ADDRESS", "DESCRIPTION", "BACKENDS", "PORTS"]);
         for b in &balancers {

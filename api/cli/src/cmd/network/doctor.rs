@@ -51,8 +51,8 @@ fn report(name: &str, found: &Diagnosis) -> String {
     text.push_str(&if found.healthy {
         format!("{name} is healthy: state, northbound, southbound and {switches} switches agree\n")
     } else {
-        let wrong = found.findings.iter().filter(|finding| finding.severity == "error").count();
-        format!("{name} is not healthy: errors: {wrong}\n")
+        let errors = found.findings.iter().filter(|finding| finding.severity == "error").count();
+        format!("{name} is not healthy: errors: {errors}\n")
     });
     text
 }
@@ -68,19 +68,19 @@ pub(super) async fn trace(client: &Client, question: &Question) -> Result<u8> {
     let path = path.with("protocol", protocol).with_some("device", question.device.as_deref());
     let port = question.port.map(|port| port.to_string());
     let trace: Trace = client.get(path.with_some("port", port.as_deref())).await?;
-    output::print(&path_of(&trace))?;
+    output::print(&format_trace(&trace))?;
     if question.verbose {
         output::print(&format!("\nOutput of ovn-trace on {}:\n{}", trace.location, trace.raw))?;
     }
-    let fine = matches!(trace.outcome.as_str(), "delivered" | "left" | "asks" | "answered");
-    Ok(if fine { 0 } else { FAILED })
+    let succeeded = matches!(trace.outcome.as_str(), "delivered" | "left" | "asks" | "answered");
+    Ok(if succeeded { 0 } else { FAILED })
 }
 
-fn path_of(trace: &Trace) -> String {
+fn format_trace(trace: &Trace) -> String {
     let mut text = String::new();
-    let wide = trace.steps.iter().map(|step| step.at.len()).max().unwrap_or_default();
+    let width = trace.steps.iter().map(|step| step.at.len()).max().unwrap_or_default();
     for step in &trace.steps {
-        text.push_str(&format!("{:<wide$}  {}\n", step.at, step.what));
+        text.push_str(&format!("{:<width$}  {}\n", step.at, step.what));
     }
     text.push_str(&format!("=> {}\n", trace.end));
     text
@@ -114,6 +114,6 @@ mod tests {
         let step = |at: &str, what: &str| Step { at: at.into(), what: what.into() };
         let steps = vec![step("switch of a", "comes in"), step("router of a", "is routed")];
         let trace = Trace { steps, end: "delivered".into(), ..Trace::default() };
-        assert_eq!(path_of(&trace), "switch of a  comes in\nrouter of a  is routed\n=> delivered\n");
+        assert_eq!(format_trace(&trace), "switch of a  comes in\nrouter of a  is routed\n=> delivered\n");
     }
 }

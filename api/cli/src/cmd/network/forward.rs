@@ -65,7 +65,7 @@ pub(crate) enum PortCommand {
 }
 
 fn path(network: &str, listen: &str) -> Path {
-    resource::of(network, "forwards").segment(listen)
+    resource::collection_path(network, "forwards").segment(listen)
 }
 
 pub(super) async fn run(context: &Context, command: Command) -> Result<()> {
@@ -77,8 +77,8 @@ pub(super) async fn run(context: &Context, command: Command) -> Result<()> {
         }
         Command::Create { network, listen_address, pairs, description } => {
             let listen = listen_address.clone();
-            let wanted = Forward { listen_address, ..resource::described(&pairs, description)? };
-            resource::create(&client, resource::of(&network, "forwards"), &wanted).await?;
+            let wanted = Forward { listen_address, ..resource::new_object(&pairs, description)? };
+            resource::create(&client, resource::collection_path(&network, "forwards"), &wanted).await?;
             context.say(format!("Created forward {listen}"))
         }
         Command::Edit { network, listen_address } => {
@@ -123,7 +123,8 @@ async fn port(client: &Client, command: PortCommand) -> Result<()> {
 }
 
 async fn list(client: &Client, network: &str, output: Output) -> Result<()> {
-    let forwards: Vec<Forward> = client.get(resource::of(network, "forwards").with("recursion", "1")).await?;
+    let forwards: Vec<Forward> =
+        client.get(resource::collection_path(network, "forwards").with("recursion", "1")).await?;
     output.list(&forwards, || {
         let mut table = Table::new(["LISTEN ADDRESS", "DESCRIPTION", "DEFAULT TARGET ADDRESS", "PORTS"]);
         for forward in &forwards {

@@ -12,10 +12,10 @@ use crate::table::Table;
 /// Prints the state of a network.
 pub(super) async fn info(client: &Client, name: &str) -> Result<()> {
     let state: State = client.get(Path::of("networks").segment(name).segment("state")).await?;
-    output::print(&shown(name, &state))
+    output::print(&format_state(name, &state))
 }
 
-fn shown(name: &str, state: &State) -> String {
+fn format_state(name: &str, state: &State) -> String {
     let mut text = String::new();
     let mut line = |name: &str, value: &str| {
         if !value.is_empty() {
@@ -37,23 +37,23 @@ fn shown(name: &str, state: &State) -> String {
         line("Uplink IPv4:", &ovn.uplink_ipv4);
         line("Uplink IPv6:", &ovn.uplink_ipv6);
     }
-    if let (Some(ovn), Some(way)) = (&state.ovn, &state.basalt_path) {
-        text.push_str(&path(state, ovn, way));
+    if let (Some(ovn), Some(packet_path)) = (&state.ovn, &state.basalt_path) {
+        text.push_str(&path(state, ovn, packet_path));
     }
     text
 }
 
 /// The path from the uplink to the instances, with a line for each hop.
-fn path(state: &State, ovn: &Ovn, way: &PacketPath) -> String {
+fn path(state: &State, ovn: &Ovn, packet_path: &PacketPath) -> String {
     let mut text = "Path:\n".to_owned();
-    if !way.lacking.is_empty() {
-        let _ = writeln!(text, "  (the locations of ports are unknown: {})", way.lacking);
+    if !packet_path.lacking.is_empty() {
+        let _ = writeln!(text, "  (the locations of ports are unknown: {})", packet_path.lacking);
     }
-    match way.uplink.as_str() {
+    match packet_path.uplink.as_str() {
         "" => text.push_str("  no uplink: the network is isolated\n"),
         uplink => {
             let _ = writeln!(text, "  {uplink}");
-            let _ = writeln!(text, "  -> {}", gateways(way));
+            let _ = writeln!(text, "  -> {}", gateways(packet_path));
         }
     }
     let outside = [&ovn.uplink_ipv4, &ovn.uplink_ipv6].into_iter().filter(|ip| !ip.is_empty()).cloned();
@@ -61,35 +61,37 @@ fn path(state: &State, ovn: &Ovn, way: &PacketPath) -> String {
     let addresses: Vec<String> = outside.chain(inside).collect();
     let _ = writeln!(text, "  -> router {} ({})", ovn.logical_router, addresses.join(", "));
     let _ = writeln!(text, "  -> switch {}", ovn.logical_switch);
-    if way.ports.is_empty() {
+    if packet_path.ports.is_empty() {
         text.push_str("     no instance is connected\n")
     } else {
-        text.extend(ports(way).boxed().lines().map(|line| format!("     {line}\n")))
+        text.extend(ports(packet_path).boxed().lines().map(|line| format!("     {line}\n")))
     }
     text
 }
 
 /// The active gateway, and the standby ones by priority.
-fn gateways(way: &PacketPath) -> String {
-    let (active, rest): (Vec<_>, Vec<_>) = way.gateways.iter().partition(|gateway| gateway.active);
+fn gateways(packet_path: &PacketPath) -> String {
+    let (active, rest): (Vec<_>, Vec<_>) = packet_path.gateways.iter().partition(|gateway| gateway.active);
     let rest: Vec<&str> = rest.iter().map(|gateway| gateway.location.as_str()).collect();
     match (active.first(), rest.is_empty()) {
         (Some(active), true) => format!("gateway {}", active.location),
         (Some(active), false) => format!("gateway {} (standby: {})", active.location, rest.join(", ")),
         (None, true) => "no member can be the gateway".into(),
-        (None, false) if way.lacking.is_empty() => format!("no active gateway (candidates: {})", rest.join(", ")),
+        (None, false) if packet_path.lacking.is_empty() => {
+            format!("no active gateway (candidates: {})", rest.join(", "))
+        }
         (None, false) => format!("gateway: one of {}", rest.join(", ")),
     }
 }
 
-fn ports(way: &PacketPath) -> Table {
+fn ports(packet_path: &PacketPath) -> Table {
     let mut table = Table::new(["INSTANCE", "DEVICE", "ADDRESSES", "LOCATION", "BOUND AT", "STATE"]);
-    for port in &way.ports {
+    for port in &packet_path.ports {
         let name = match port.project.as_str() {
             "default" => port.instance.clone(),
             project => format!("{project}/{}", port.instance),
         };
-        let state = match (way.lacking.is_empty(), port.up) {
+        let state = match (packet_path.lacking.is_empty(), port.up) {
             (false, _) => "?",
             (true, true) => "UP",
             (true, false) => "DOWN",
@@ -107,7 +109,7 @@ mod tests {
 
     use super::*;
 
-    fn way() -> PacketPath {
+    fn packet_path() -> PacketPath {
         let gateway = |name: &str, active| Gateway { location: name.into(), active };
         let port = PathPort {
             instance: "c1".into(),
@@ -125,23 +127,23 @@ mod tests {
     #[test]
     fn the_path_has_a_line_for_each_hop() {
         let ovn = Ovn { logical_router: "lr".into(), logical_switch: "ls".into(), ..Ovn::default() };
-        let text = path(&State::default(), &ovn, &way());
+        let text = path(&State::default(), &ovn, &packet_path());
         let at = |what: &str| text.find(what).unwrap_or_else(|| panic!("{what} is not in {text}"));
         assert!(at("outside") < at("gateway node2 (standby: node1)"), "{text}");
         assert!(at("router lr") < at("switch ls") && at("switch ls") < at("c1"), "{text}");
-        let lost = PacketPath { lacking: "southbound: no connection".into(), ..way() };
+        let lost = PacketPath { lacking: "southbound: no connection".into(), ..packet_path() };
         let text = path(&State::default(), &ovn, &lost);
         assert!(text.contains("unknown: southbound: no connection") && !text.contains(" UP "), "{text}");
     }
 
     #[test]
     fn active_and_standby_gateways_are_distinguished() {
-        let mut way = way();
-        way.gateways[0].active = false;
-        assert_eq!(gateways(&way), "no active gateway (candidates: node2, node1)");
-        way.lacking = "x".into();
-        assert_eq!(gateways(&way), "gateway: one of node2, node1");
-        way.gateways.clear();
-        assert_eq!(gateways(&way), "no member can be the gateway");
+        let mut packet_path = packet_path();
+        packet_path.gateways[0].active = false;
+        assert_eq!(gateways(&packet_path), "no active gateway (candidates: node2, node1)");
+        packet_path.lacking = "x".into();
+        assert_eq!(gateways(&packet_path), "gateway: one of node2, node1");
+        packet_path.gateways.clear();
+        assert_eq!(gateways(&packet_path), "no member can be the gateway");
     }
 }

@@ -50,7 +50,7 @@ pub(crate) struct PeerName {
 }
 
 fn path(network: &str, name: &str) -> Path {
-    resource::of(network, "peers").segment(name)
+    resource::collection_path(network, "peers").segment(name)
 }
 
 pub(super) async fn run(context: &Context, command: Command) -> Result<()> {
@@ -64,11 +64,11 @@ pub(super) async fn run(context: &Context, command: Command) -> Result<()> {
                 name: name.clone(),
                 target_project: target_project.to_owned(),
                 target_network: target_network.to_owned(),
-                ..resource::described(&pairs, description)?
+                ..resource::new_object(&pairs, description)?
             };
-            resource::create(&client, resource::of(&network, "peers"), &wanted).await?;
-            let made: Peer = client.get(path(&network, &name)).await?;
-            context.say(format!("Peering {name} is {}", made.status.to_lowercase()))
+            resource::create(&client, resource::collection_path(&network, "peers"), &wanted).await?;
+            let created: Peer = client.get(path(&network, &name)).await?;
+            context.say(format!("Peering {name} is {}", created.status.to_lowercase()))
         }
         Command::Edit { network, name } => {
             resource::edit::<Peer>(&client, path(&network, &name), context.editor.as_deref()).await
@@ -82,7 +82,7 @@ pub(super) async fn run(context: &Context, command: Command) -> Result<()> {
 }
 
 async fn list(client: &Client, network: &str, output: Output) -> Result<()> {
-    let peers: Vec<Peer> = client.get(resource::of(network, "peers").with("recursion", "1")).await?;
+    let peers: Vec<Peer> = client.get(resource::collection_path(network, "peers").with("recursion", "1")).await?;
     output.list(&peers, || {
         let mut table = Table::new(["NAME", "DESCRIPTION", "PEER", "STATE"]);
         for peer in &peers {

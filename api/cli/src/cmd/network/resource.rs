@@ -16,15 +16,15 @@ pub(crate) struct Listener {
 }
 
 /// Path of a collection below a network.
-pub(super) fn of(network: &str, collection: &str) -> Path {
+pub(super) fn collection_path(network: &str, collection: &str) -> Path {
     Path::of("networks").segment(network).segment(collection)
 }
 
 /// Lets the user edit an object as YAML. Fails if it was changed by somebody else in the meantime.
 pub(super) async fn edit<T: Keyed + Default>(client: &Client, path: Path, editor: Option<&str>) -> Result<()> {
-    let now = client.get_tagged::<T>(path.clone()).await?;
-    let wanted: T = crate::edit::edit(&now.value, &now.value, editor)?;
-    Ok(client.replace(path, &wanted, now.etag.as_deref()).await?)
+    let current = client.get_tagged::<T>(path.clone()).await?;
+    let wanted: T = crate::edit::edit(&current.value, &current.value, editor)?;
+    Ok(client.replace(path, &wanted, current.etag.as_deref()).await?)
 }
 
 /// Deletes an object.
@@ -32,10 +32,10 @@ pub(super) async fn delete(client: &Client, path: Path) -> Result<()> {
     Ok(client.apply(basalt_client::Method::DELETE, path, None::<&()>).await?)
 }
 
-/// A new object from standard input, if there is one, and from arguments, which take precedence.
-pub(super) fn described<T: Keyed + Default>(pairs: &[String], description: String) -> Result<T> {
+/// Builds a new object from the YAML on standard input, if any, and from arguments, which take precedence.
+pub(super) fn new_object<T: Keyed + Default>(pairs: &[String], description: String) -> Result<T> {
     let pairs = pairs::map(pairs)?;
-    let mut wanted: T = crate::edit::described(&T::default())?;
+    let mut wanted: T = crate::edit::read_optional_object(&T::default())?;
     wanted.config().extend(pairs);
     if !description.is_empty() {
         *wanted.description() = description;

@@ -61,7 +61,7 @@ pub(super) async fn run(context: &Context, command: Command) -> Result<()> {
         Command::List { all_projects, output } => list(&client, all_projects, output).await,
         Command::Show { zone } => object::show::<Zone>(&client, path(&zone)).await,
         Command::Create { zone, pairs, description } => {
-            let wanted = Zone { name: zone.clone(), ..resource::described(&pairs, description)? };
+            let wanted = Zone { name: zone.clone(), ..resource::new_object(&pairs, description)? };
             resource::create(&client, Path::of("network-zones"), &wanted).await?;
             context.say(format!("Created network zone {zone}"))
         }

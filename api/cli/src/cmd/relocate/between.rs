@@ -13,25 +13,27 @@ use crate::cmd::{remote_copy, state};
 use crate::context::Context;
 use crate::pairs;
 
-/// Keys that an instance has for itself begin with this; a copy gets its own.
+/// Prefix of the keys that hold instance-specific state, which a copy must not inherit.
 const VOLATILE: &str = "volatile.";
 const BASE_IMAGE: &str = "volatile.base_image";
 
 pub(super) async fn copy(context: &Context, args: Copy) -> Result<()> {
-    let (from, source) = remote_copy::place(context, &args.source)?;
-    let (to, name) = remote_copy::place(context, args.name.as_deref().unwrap_or_default())?;
+    let (from, source) = remote_copy::resolve_remote(context, &args.source)?;
+    let (to, name) = remote_copy::resolve_remote(context, args.name.as_deref().unwrap_or_default())?;
     let (instance, snapshot) = source.split_once('/').map_or((source, None), |(name, point)| (name, Some(point)));
-    let mut found = from.instance(instance).await.map_err(state::named(instance))?.value;
+    let mut found = from.instance(instance).await.map_err(state::name_if_not_found(instance))?.value;
     let mut path = Path::of("instances").segment(instance);
     if let Some(snapshot) = snapshot {
         let then = from.snapshot(instance, snapshot).await?.value;
-        (found.config, found.devices, found.profiles) = (then.config, then.devices, then.profiles);
+        found.config = then.config;
+        found.devices = then.devices;
+        found.profiles = then.profiles;
         found.expanded_devices = then.expanded_devices;
         path = path.segment("snapshots").segment(snapshot);
     }
     found.config.retain(|key, _| !key.starts_with(VOLATILE) || key == BASE_IMAGE);
     found.ephemeral |= args.ephemeral;
-    let how = Source {
+    let options = Source {
         // A snapshot has no snapshots, which must not make a refresh delete those of the copy.
         instance_only: args.instance_only || snapshot.is_some(),
         refresh: args.refresh,
@@ -39,17 +41,18 @@ pub(super) async fn copy(context: &Context, args: Copy) -> Result<()> {
         ..Source::default()
     };
     let name = if name.is_empty() { instance } else { name };
-    Box::pin(send(context, (&from, path), (&to, name), (&args.destination, found, how))).await?;
-    context.say(format!("Copied {} to {}", args.source, remote_copy::shown(args.name.as_deref(), name)))
+    let original = Original { client: &from, path, instance: found };
+    Box::pin(send(context, original, &to, name, &args.destination, options)).await?;
+    context.say(format!("Copied {} to {}", args.source, remote_copy::with_remote_prefix(args.name.as_deref(), name)))
 }
 
 pub(super) async fn relocate(context: &Context, args: Move) -> Result<()> {
-    let (from, source) = remote_copy::place(context, &args.name)?;
-    let (to, name) = remote_copy::place(context, args.new_name.as_deref().unwrap_or_default())?;
+    let (from, source) = remote_copy::resolve_remote(context, &args.name)?;
+    let (to, name) = remote_copy::resolve_remote(context, args.new_name.as_deref().unwrap_or_default())?;
     if source.contains('/') {
         bail!("a snapshot cannot be moved without its instance: copy it instead");
     }
-    let found = from.instance(source).await.map_err(state::named(source))?.value;
+    let found = from.instance(source).await.map_err(state::name_if_not_found(source))?.value;
     if found.status_code != Status::Stopped.code() {
         bail!("{source} is running: stop it first, or data written before it is deleted would be lost");
     }
@@ -57,7 +60,7 @@ pub(super) async fn relocate(context: &Context, args: Move) -> Result<()> {
         bail!("the saved memory of {source} cannot be transferred: start it, then stop it without --stateful");
     }
     let name = if name.is_empty() { source } else { name };
-    let how = Source { instance_only: args.instance_only, ..Source::default() };
+    let options = Source { instance_only: args.instance_only, ..Source::default() };
     let path = Path::of("instances").segment(source);
     let is_container = found.kind == "container";
     match Route::between(&from, &to).await? {
@@ -75,11 +78,12 @@ pub(super) async fn relocate(context: &Context, args: Move) -> Result<()> {
             Box::pin(transfer.run(context)).await?;
         }
         Route::Direct | Route::ToBasalt | Route::FromBasalt => {
-            Box::pin(send(context, (&from, path), (&to, name), (&args.destination, found, how))).await?;
+            let original = Original { client: &from, path, instance: found };
+            Box::pin(send(context, original, &to, name, &args.destination, options)).await?;
         }
     }
     let deleted = async { from.wait(&from.delete_instance(source, false).await?).await };
-    let copy = remote_copy::shown(args.new_name.as_deref(), name);
+    let copy = remote_copy::with_remote_prefix(args.new_name.as_deref(), name);
     deleted.await.with_context(|| format!("{copy} is complete, but {} still exists", args.name))?;
     context.say(format!("Moved {} to {copy}", args.name))
 }
@@ -92,7 +96,7 @@ fn target_client(to: &Client, destination: &Destination) -> Client {
     }
 }
 
-/// Returns where to send the backup file of a container that moves, with the changes that the user wants.
+/// Returns the API path to which the backup file of a moved container is uploaded. Its query has the user's changes.
 async fn import_path(to: &Client, route: Route, destination: &Destination, mut found: Instance) -> Result<Path> {
     let instances = Path::of("instances");
     if route == Route::FromBasalt {
@@ -122,12 +126,15 @@ fn root(devices: &Devices) -> Option<(&String, &Map)> {
     devices.iter().find(|(_, device)| device.get("path").is_some_and(|path| path == "/"))
 }
 
-/// Gives an instance whose root disk comes from a profile the size of that disk, if the profiles of the target have another.
+/// Preserves the size of a root disk that comes from a profile, if the target's profiles specify another size.
 async fn keep_root_size(to: &Client, found: &mut Instance) {
-    let inherited = root(&found.expanded_devices).filter(|_| root(&found.devices).is_none());
+    if root(&found.devices).is_some() {
+        return;
+    }
+    let inherited = root(&found.expanded_devices);
     let Some(size) = inherited.and_then(|(_, device)| device.get("size")) else { return };
     for name in found.profiles.iter().rev() {
-        // The target says what becomes of a profile that it does not have.
+        // A missing profile is left for the target to handle.
         let Ok(profile) = to.at(None).object::<Profile>(name).await else { continue };
         let Some((name, device)) = root(&profile.value.devices) else { continue };
         if device.get("size") != Some(size) {
@@ -137,13 +144,24 @@ async fn keep_root_size(to: &Client, found: &mut Instance) {
     }
 }
 
-/// Copies what `path` names. The configuration is that of `found`, with the changes that the user wants.
+/// The instance or snapshot to copy.
+struct Original<'a> {
+    client: &'a Client,
+    path: Path,
+    /// The configuration that the copy starts from.
+    instance: Instance,
+}
+
+/// Copies an instance or snapshot to another cluster, with the changes in `destination`.
 async fn send(
     context: &Context,
-    (from, path): (&Client, Path),
-    (to, name): (&Client, &str),
-    (destination, mut found, how): (&Destination, Instance, Source),
+    original: Original<'_>,
+    to: &Client,
+    name: &str,
+    destination: &Destination,
+    options: Source,
 ) -> Result<()> {
+    let Original { client: from, path, instance: mut found } = original;
     let to = target_client(to, destination);
     let changed = destination.devices_of_copy(&found)?;
     found.devices.extend(changed);
@@ -151,13 +169,13 @@ async fn send(
         keep_root_size(&to, &mut found).await;
     }
     found.config.extend(pairs::map(&destination.config)?);
-    let doing = format!("Copying {}", found.name);
+    let activity = format!("Copying {}", found.name);
     let request = Rename {
         name: name.to_owned(),
         migration: true,
-        instance_only: how.instance_only,
-        // Older LXD servers know it by this name.
-        container_only: how.instance_only,
+        instance_only: options.instance_only,
+        // The name of `instance_only` on older LXD servers.
+        container_only: options.instance_only,
         ..Rename::default()
     };
     let post = Post {
@@ -171,9 +189,9 @@ async fn send(
         description: found.description,
         source: Source {
             kind: "migration".to_owned(),
-            container_only: how.instance_only,
+            container_only: options.instance_only,
             share_disks: destination.share_disks,
-            ..how
+            ..options
         },
         ..Post::default()
     };
@@ -184,9 +202,10 @@ async fn send(
     let receive = async |mode: &'static str, other: basalt_types::volume::Target| {
         let mut post = post.clone();
         post.source.mode = mode.to_owned();
-        (post.source.operation, post.source.certificate) = (other.operation, other.certificate);
+        post.source.operation = other.operation;
+        post.source.certificate = other.certificate;
         post.source.secrets = other.secrets;
         to.create_instance(&post).await
     };
-    Box::pin(remote_copy::copy(context, from, &to, destination.mode, &doing, send, receive)).await
+    Box::pin(remote_copy::copy(context, from, &to, destination.mode, &activity, send, receive)).await
 }

@@ -17,15 +17,15 @@ pub(super) async fn explain(error: anyhow::Error, client: &Client, name: &str, w
         return error;
     }
     let client = client.at(None);
-    let look = async {
+    let poll = async {
         loop {
-            match whereabouts(&client, name, wanted).await {
+            match describe_location(&client, name, wanted).await {
                 Err(error) if is_lost_contact(&error) => tokio::time::sleep(RETRY_INTERVAL).await,
                 found => return found,
             }
         }
     };
-    let found = match tokio::time::timeout(RESTART_TIMEOUT, look).await {
+    let found = match tokio::time::timeout(RESTART_TIMEOUT, poll).await {
         Ok(Ok(found)) => found,
         Ok(Err(_)) | Err(_) => format!(
             "The cluster completes the move or leaves {name} on its source: `basalt list` on another member shows its \
@@ -46,8 +46,8 @@ fn is_lost_contact(error: &Error) -> bool {
     )
 }
 
-async fn whereabouts(client: &Client, name: &str, wanted: &Rename) -> Result<String, Error> {
-    // First: the instance of a move that ends in between is then shown as it is afterwards.
+async fn describe_location(client: &Client, name: &str, wanted: &Rename) -> Result<String, Error> {
+    // Read the move before the instance. If the move ends in between, the instance's final state is reported.
     let is_moving = match client.migration(name).await {
         Ok(_) => true,
         Err(error) if error.is_not_found() => false,

@@ -15,11 +15,11 @@ use crate::context::Context;
 use crate::output;
 
 /// A storage volume among the devices of an instance's snapshot.
-struct Attached {
+struct AttachedVolume {
     /// `POOL/VOLUME`.
     name: String,
     path: Path,
-    /// Its snapshot from the same moment. Either may have been renamed.
+    /// The volume's snapshot that was taken at the same time. It is matched by time, because snapshots can be renamed.
     snapshot: Option<String>,
     other_users: Vec<Instance>,
     /// Whether all its devices have `backup=false`.
@@ -52,7 +52,7 @@ async fn attached_later(client: &Client, instance: &Instance, name: &str) -> Res
 }
 
 /// Returns the volumes of a snapshot that still exist.
-async fn attached(client: &Client, instance: &Instance, name: &str) -> Result<Vec<Attached>> {
+async fn attached(client: &Client, instance: &Instance, name: &str) -> Result<Vec<AttachedVolume>> {
     let root = client.snapshot(&instance.name, name).await?.value;
     let member = Some(instance.location.as_str()).filter(|member| !matches!(*member, "" | "none"));
     let mut all = Vec::new();
@@ -69,7 +69,7 @@ async fn attached(client: &Client, instance: &Instance, name: &str) -> Result<Ve
         let snapshot = snapshot.and_then(|snapshot| snapshot.name.rsplit('/').next()).map(str::to_owned);
         // An ISO image never changes.
         if snapshot.is_some() || found.content_type != "iso" {
-            all.push(Attached { name: format!("{pool}/{volume}"), path, snapshot, other_users, is_excluded });
+            all.push(AttachedVolume { name: format!("{pool}/{volume}"), path, snapshot, other_users, is_excluded });
         }
     }
     Ok(all)
@@ -84,10 +84,10 @@ pub(super) async fn restore(
     with_volumes: bool,
     root: impl Future<Output = Result<()>>,
 ) -> Result<()> {
-    let found = client.instance(instance).await.map_err(state::named(instance))?.value;
+    let found = client.instance(instance).await.map_err(state::name_if_not_found(instance))?.value;
     let name = name.strip_prefix(&format!("{instance}/")).unwrap_or(name);
     let volumes = match attached(client, &found, name).await {
-        // They are needed only for the warnings.
+        // Without `--with-volumes`, the volumes are needed only for warnings.
         Err(_) if !with_volumes => Vec::new(),
         volumes => volumes?,
     };
@@ -103,7 +103,7 @@ pub(super) async fn restore(
     }
     // The server would refuse the following too, but only after the instance has been stopped.
     for volume in &restored {
-        if let Some(user) = volume.other_users.iter().find(|user| runs(user)) {
+        if let Some(user) = volume.other_users.iter().find(|user| is_running(user)) {
             bail!("storage volume {} is also used by instance {}: stop it first", volume.name, user.name);
         }
     }
@@ -111,23 +111,25 @@ pub(super) async fn restore(
         .expanded_config
         .get("security.protection.delete")
         .is_some_and(|value| !value.is_empty() && !is_false(value));
-    let stops = !restored.is_empty() && runs(&found) && !is_protected;
+    let stops = !restored.is_empty() && is_running(&found) && !is_protected;
     if stops {
-        state::kill_for_now(context, client, &found).await?;
+        state::kill_for_restart(context, client, &found).await?;
     }
     let partial = || format!("{instance} is stopped and may be partly restored: repeat the command, then start it");
     root.await.map_err(|error| if stops { error.context(partial()) } else { error })?;
     for (volume, snapshot) in restored.iter().filter_map(|volume| Some((volume, volume.snapshot.as_ref()?))) {
         Box::pin(client.restore_volume(volume.path.clone(), snapshot)).await.with_context(partial)?;
     }
-    for volume in kept.iter().filter(|_| !context.is_quiet()) {
-        let hint = if volume.snapshot.is_some() { ": --with-volumes restores it" } else { "" };
-        output::note(format!("Warning: storage volume {} was not restored{hint}", volume.name));
+    if !context.is_quiet() {
+        for volume in &kept {
+            let hint = if volume.snapshot.is_some() { ": --with-volumes restores it" } else { "" };
+            output::note(format!("Warning: storage volume {} was not restored{hint}", volume.name));
+        }
     }
     if stops { state::restart_killed(context, client, instance).await } else { Ok(()) }
 }
 
-fn runs(instance: &Instance) -> bool {
+fn is_running(instance: &Instance) -> bool {
     matches!(instance.status.as_str(), "Running" | "Frozen")
 }
 
@@ -141,7 +143,8 @@ async fn other_users(client: &Client, volume: &Volume, own: &Instance) -> Result
     Ok(users)
 }
 
-/// Whether the snapshot of this time came with a copy or a refresh. The volume's snapshot then belongs to the original.
+/// Whether the instance's snapshot at `taken_at` came from a copy or refresh. The volume's snapshot then belongs to the
+/// original instance.
 async fn is_copied(client: &Client, own: &Instance, taken_at: &str, users: &[Instance]) -> Result<bool> {
     let time = |text: &str| OffsetDateTime::parse(text, &Rfc3339).ok();
     for user in users.iter().filter(|user| time(&user.created_at) < time(&own.created_at)) {
@@ -154,7 +157,7 @@ async fn is_copied(client: &Client, own: &Instance, taken_at: &str, users: &[Ins
 }
 
 pub(super) async fn delete(context: &Context, client: &Client, instance: &str, name: &str) -> Result<()> {
-    let found = client.instance(instance).await.map_err(state::named(instance))?.value;
+    let found = client.instance(instance).await.map_err(state::name_if_not_found(instance))?.value;
     for volume in attached(client, &found, name).await? {
         let Some(name) = &volume.snapshot else { continue };
         let operation =

@@ -1,7 +1,7 @@
 //! `basalt storage volume`: volumes that users make and attach to instances.
 //!
-//! A pool also has the root volumes of its instances, and unpacked images. Commands that only read take these too, by their
-//! type: `container/web`.
+//! A pool also holds the root volumes of instances, and unpacked images. Read-only commands accept these with a type
+//! prefix: `container/web`.
 
 mod attach;
 mod between;
@@ -26,7 +26,7 @@ use crate::cmd::object;
 use crate::cmd::property::{Key, Pairs};
 use crate::context::Context;
 
-/// Types of volumes. Users make those of the first one.
+/// Types of volumes. Users create only custom volumes.
 const KINDS: [&str; 4] = [CUSTOM, "container", "virtual-machine", "image"];
 const CUSTOM: &str = "custom";
 
@@ -36,9 +36,9 @@ pub(crate) enum Command {
     #[command(visible_alias = "ls")]
     List(list::List),
     /// Print a volume or snapshot as YAML
-    Show(Chosen),
+    Show(VolumeArgs),
     /// Show the disk usage, users and snapshots of a volume
-    Info(Chosen),
+    Info(VolumeArgs),
     /// Create an empty volume
     ///
     /// A filesystem volume is a directory in the instances that it is attached to; several can share it. A block volume is
@@ -64,25 +64,25 @@ pub(crate) enum Command {
     #[command(mut_args(device::of_profile))]
     DetachProfile(attach::Detach),
     /// Edit a volume or snapshot as YAML
-    Edit(Chosen),
+    Edit(VolumeArgs),
     /// Print the value of a key
     Get {
         #[command(flatten)]
-        chosen: Chosen,
+        chosen: VolumeArgs,
         #[command(flatten)]
         key: Key,
     },
     /// Set keys, such as size=20GiB or snapshots.schedule=@daily
     Set {
         #[command(flatten)]
-        chosen: Chosen,
+        chosen: VolumeArgs,
         #[command(flatten)]
         pairs: Pairs,
     },
     /// Unset a key
     Unset {
         #[command(flatten)]
-        chosen: Chosen,
+        chosen: VolumeArgs,
         #[command(flatten)]
         key: Key,
     },
@@ -100,7 +100,7 @@ pub(crate) enum Command {
     Move(copy::Move),
     /// Delete an unused volume and its snapshots
     #[command(visible_alias = "rm")]
-    Delete(Chosen),
+    Delete(VolumeArgs),
     /// Manage volume snapshots
     #[command(subcommand)]
     Snapshot(snapshot::Command),
@@ -111,7 +111,7 @@ pub(crate) enum Command {
 
 // The volume of a command. A doc comment here would replace the description of the command.
 #[derive(Debug, Args)]
-pub(crate) struct Chosen {
+pub(crate) struct VolumeArgs {
     pool: String,
     /// Custom volume; for volumes of instances and images, prefix the type, such as container/web
     #[arg(value_name = "[TYPE/]VOLUME[/SNAPSHOT]")]
@@ -120,7 +120,7 @@ pub(crate) struct Chosen {
     location: Location,
 }
 
-// A volume that a user has made.
+// A custom volume.
 #[derive(Debug, Args)]
 pub(crate) struct Custom {
     pool: String,
@@ -177,7 +177,7 @@ impl Custom {
     }
 }
 
-impl Chosen {
+impl VolumeArgs {
     fn path(&self) -> Path {
         let volume = Path::volumes_of_kind(&self.pool, &self.volume.kind).segment(&self.volume.volume);
         self.location.of(match &self.volume.snapshot {
@@ -243,8 +243,8 @@ pub(crate) async fn run(context: &Context, command: Command) -> Result<()> {
     }
 }
 
-/// The keys of a snapshot are those that its volume had.
-fn refuse_snapshot(chosen: &Chosen) -> Result<()> {
+/// Refuses to change the keys of a snapshot, which record the configuration of its volume at that time.
+fn refuse_snapshot(chosen: &VolumeArgs) -> Result<()> {
     match &chosen.volume.snapshot {
         Some(_) => bail!(
             "the keys of a snapshot cannot be changed; use `set --property description=TEXT` to set its description"

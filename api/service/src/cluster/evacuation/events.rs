@@ -11,31 +11,33 @@ use crate::call::Call;
 type Ownership = (NodeId, Epoch);
 
 /// The owner of each instance, and whether its guest runs there or is about to.
-type Seen = BTreeMap<InstanceId, (Ownership, bool)>;
+type InstanceStatuses = BTreeMap<InstanceId, (Ownership, bool)>;
 
-/// Waits for `end`. Meanwhile, listeners hear what happens to the instances that are on `member` or belong there.
-pub(crate) async fn announcing<T>(call: &Call, member: NodeId, end: impl Future<Output = T>) -> T {
+/// Waits for `end`. Meanwhile, publishes lifecycle events for the instances that are on `member` or were evacuated from
+/// it.
+pub(crate) async fn publish_events_until<T>(call: &Call, member: NodeId, end: impl Future<Output = T>) -> T {
     let mut view = call.view.clone();
     let is_concerned = |instance: &&Instance| {
         let belongs = instance.pending.evacuation.as_ref().is_some_and(|evacuation| evacuation.origin == member);
         belongs || instance.placement.owner().is_some_and(|(owner, _)| owner == member)
     };
     let concerned = view.instances.values().filter(is_concerned);
-    let mut seen: Seen = concerned.filter_map(|instance| Some((instance.id, look(instance)?))).collect();
+    let mut seen: InstanceStatuses =
+        concerned.filter_map(|instance| Some((instance.id, instance_status(instance)?))).collect();
     tokio::pin!(end);
     loop {
         tokio::select! {
             ended = &mut end => {
-                notify(call, &call.latest(), &mut seen);
+                publish_changes(call, &call.latest(), &mut seen);
                 return ended;
             }
             next = call.tasks.cluster.changed_since(view.version) => view = next,
         }
-        notify(call, &view, &mut seen);
+        publish_changes(call, &view, &mut seen);
     }
 }
 
-fn look(instance: &Instance) -> Option<(Ownership, bool)> {
+fn instance_status(instance: &Instance) -> Option<(Ownership, bool)> {
     Some((instance.placement.owner()?, instance.may_run()))
 }
 
@@ -44,20 +46,21 @@ fn is_moved(instance: &Instance, (from, epoch): Ownership, (to, _): Ownership) -
     from != to && !instance.pending.abandoned.contains(&epoch)
 }
 
-fn notify(call: &Call, view: &StateView, seen: &mut Seen) {
+fn publish_changes(call: &Call, view: &StateView, seen: &mut InstanceStatuses) {
     for (id, last) in seen {
-        let Some((instance, now)) = view.instances.get(id).and_then(|instance| Some((instance, look(instance)?)))
+        let Some((instance, now)) =
+            view.instances.get(id).and_then(|instance| Some((instance, instance_status(instance)?)))
         else {
             continue;
         };
-        let happened = |action| call.happened_to(action, instance);
+        let publish = |action| call.publish_instance_event(action, instance);
         if is_moved(instance, last.0, now.0) {
-            happened("instance-migrated");
+            publish("instance-migrated");
         }
         match (last.1, now.1) {
-            (true, false) if instance.run.stop.force => happened("instance-stopped"),
-            (true, false) => happened("instance-shutdown"),
-            (false, true) => happened("instance-started"),
+            (true, false) if instance.run.stop.force => publish("instance-stopped"),
+            (true, false) => publish("instance-shutdown"),
+            (false, true) => publish("instance-started"),
             (true, true) | (false, false) => {}
         }
         *last = now;

@@ -20,8 +20,8 @@ pub(super) fn of(forecast: Vec<Forecast>, before: &StateView, after: &StateView)
             (false, false) => Guest::Down,
         };
         let failed = new.pending.evacuation.as_ref().and_then(|evacuation| evacuation.failed.clone());
-        // The state has no reason for an instance that stays as planned.
-        let planned = forecast.why.filter(|_| forecast.to.is_none() && from == to && !new.runs());
+        // The state records no reason for an instance that stays as planned, so the reason is taken from the forecast.
+        let planned = if forecast.to.is_none() && from == to && !new.runs() { forecast.why } else { None };
         Some(Plan {
             instance: new.name.to_string(),
             project: new.project.to_string(),

@@ -9,10 +9,10 @@ use basalt_model::keys::{self, Entry, OBJECTS, instance};
 
 const OMITTED: &str = "<omitted>";
 /// Shorter values, in bytes, are not looked for in messages: they would match ordinary words.
-const SHORTEST: usize = 6;
+const MIN_SECRET_BYTES: usize = 6;
 
 /// Keys with free text that only names an object or a path.
-const NAMES: &[&str] =
+const NAME_KEYS: &[&str] =
     &["type", "nictype", "name", "network", "parent", "path", "pool", "source", instance::BACKUPS_TARGET.name()];
 
 /// Whether values of this format cannot hold a secret. Text, URLs and new formats can.
@@ -30,16 +30,17 @@ fn is_plain(check: Check) -> bool {
 
 /// The values that have been omitted so far, by their first bytes.
 #[derive(Debug, Default)]
-pub(super) struct Secrets(HashMap<[u8; SHORTEST], BTreeSet<String>>);
+pub(super) struct Secrets(HashMap<[u8; MIN_SECRET_BYTES], BTreeSet<String>>);
 
 impl Secrets {
-    /// Returns a configuration with only the allowed values. An omitted key of a family has the name of the family.
+    /// Returns a configuration with only the allowed values. An omitted key of a family, such as `user.*`, is shown
+    /// under the name of the family.
     pub(super) fn shown(&mut self, config: &Config) -> BTreeMap<String, String> {
         let mut shown = BTreeMap::new();
         for (key, value) in config {
             let entries = || OBJECTS.iter().filter_map(|object| keys::find(object.keys, key));
             let allows = |entry: &Entry| is_plain(entry.check) && entry.check.accepts(value).is_ok();
-            let is_name = NAMES.contains(&key.as_str()) && !value.contains([':', '@']);
+            let is_name = NAME_KEYS.contains(&key.as_str()) && !value.contains([':', '@']);
             if is_name || entries().any(allows) {
                 shown.insert(key.clone(), value.clone());
             } else {
@@ -50,7 +51,8 @@ impl Secrets {
         shown
     }
 
-    /// Messages quote a value, one of its lines, or what a line assigns, either as it is or with escapes.
+    /// Records a secret in every form in which messages may quote it: each line, and the value that a line assigns,
+    /// both verbatim and escaped.
     fn remember(&mut self, value: &str) {
         let lines = value.lines().flat_map(|line| [line, line.split_once('=').map_or("", |(_, assigned)| assigned)]);
         for part in lines.map(str::trim) {
@@ -69,8 +71,8 @@ impl Secrets {
         let mut hidden = vec![false; text.len()];
         for (at, _) in text.char_indices() {
             let rest = &text[at..];
-            let candidates = rest.as_bytes().first_chunk::<SHORTEST>().and_then(|start| self.0.get(start));
-            // Of those that match, the longest is the last.
+            let candidates = rest.as_bytes().first_chunk::<MIN_SECRET_BYTES>().and_then(|start| self.0.get(start));
+            // The set is sorted, so the last match is the longest.
             if let Some(secret) = candidates.into_iter().flatten().rfind(|secret| rest.starts_with(secret.as_str())) {
                 hidden[at..at + secret.len()].fill(true);
             }

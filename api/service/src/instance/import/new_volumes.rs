@@ -20,7 +20,7 @@ use basalt_types::backup_file::{AttachedVolume, Index};
 use basalt_types::operation::Operation;
 use basalt_types::{Devices, Map};
 
-use super::{ImportOptions, is_second, separated};
+use super::{ImportOptions, coexists_with_original, records_without_shared_disks};
 use crate::backup::addresses::Addresses;
 use crate::backup::progress::Arrived;
 use crate::backup::restore::{Record, Restore};
@@ -55,7 +55,7 @@ pub(crate) struct NewVolumes {
     /// The addresses that the instance gets back if they are free.
     addresses: Addresses,
     warnings: Vec<String>,
-    /// The command that restores the instance without them.
+    /// The command that restores the instance without its volumes, which error messages suggest.
     alternative: &'static str,
 }
 
@@ -64,12 +64,14 @@ impl NewVolumes {
     pub(crate) fn plan(
         call: &Call,
         wanted: &ImportOptions,
-        (index, files): (Index, Vec<Box<dyn BackupFile>>),
+        index: Index,
+        files: Vec<Box<dyn BackupFile>>,
         alternative: &'static str,
     ) -> Result<Self, Error> {
         let saved = index.volumes.clone();
         let preview = call.clone();
-        let addresses = if is_second(&call.view, wanted, &index) { Addresses::new() } else { index.addresses.clone() };
+        let addresses =
+            if coexists_with_original(&call.view, wanted, &index) { Addresses::new() } else { index.addresses.clone() };
         let mut planned =
             NewVolumes { preview, index, addresses, volumes: Vec::new(), warnings: Vec::new(), alternative };
         for (volume, file) in saved.iter().zip(files) {
@@ -93,26 +95,26 @@ impl NewVolumes {
         let call = &self.preview;
         let pool = super::pool(&call.view, &wanted.project, &wanted.pool, file.index())?;
         let instance = if wanted.name.is_empty() { &self.index.name } else { &wanted.name };
-        let replaces_original = !is_second(&call.view, wanted, &self.index);
+        let replaces_original = !coexists_with_original(&call.view, wanted, &self.index);
         let name = free_name(&call.view, &pool, &wanted.project, instance, &saved.name, replaces_original)?;
         let (volume, snapshots, left_out) = record(call, &call.pool(pool.as_str())?, name.as_str(), file.index())?;
-        self.warnings.extend(left_out.into_iter().chain(edit::unlimited(call, &volume)));
+        self.warnings.extend(left_out.into_iter().chain(edit::unenforced_size_warning(call, &volume)));
         if (pool.as_str(), name.as_str()) != (saved.pool.as_str(), saved.name.as_str()) {
             let old = format!("{}/{}", saved.pool, saved.name);
             self.warnings.push(format!("storage volume {old} is being restored as {pool}/{name}"));
         }
         let id = volume.id;
         let epoch = volume.epoch;
-        self.assume(&Command::Volume(VolumeCommand::Create {
+        self.apply_to_preview(&Command::Volume(VolumeCommand::Create {
             volume: Box::new(volume.clone()),
             snapshots: snapshots.clone(),
         }))?;
-        self.assume(&Command::Volume(VolumeCommand::Report { id, epoch, report: Report::Ready }))?;
+        self.apply_to_preview(&Command::Volume(VolumeCommand::Report { id, epoch, report: Report::Ready }))?;
         self.volumes.push(NewVolume { record: volume, saved: saved.clone(), snapshots, file });
         Ok(())
     }
 
-    fn assume(&mut self, command: &Command) -> Result<(), Error> {
+    fn apply_to_preview(&mut self, command: &Command) -> Result<(), Error> {
         let mut state = ClusterState::clone(&self.preview.view);
         state.apply(command)?;
         self.preview.view = StateView::new(self.preview.view.version, Arc::new(state));
@@ -122,7 +124,8 @@ impl NewVolumes {
     /// Returns the records of the instance and its snapshots, which have no volumes of other instances, and warnings.
     pub(crate) fn records(&self, wanted: &ImportOptions) -> Result<(Instance, Vec<Snapshot>, Vec<String>), Error> {
         let own: Vec<VolumeId> = self.volumes.iter().map(|new| new.record.id).collect();
-        let (mut instance, snapshots, mut warnings) = separated(&self.preview, wanted, &self.index, &own)?;
+        let (mut instance, snapshots, mut warnings) =
+            records_without_shared_disks(&self.preview, wanted, &self.index, &own)?;
         set_aside::remember_addresses(&mut instance.spec, &self.addresses);
         warnings.extend_from_slice(&self.warnings);
         Ok((instance, snapshots, warnings))
@@ -132,7 +135,7 @@ impl NewVolumes {
     pub(crate) fn check(&mut self, (instance, snapshots, _): &Root) -> Result<(), Error> {
         let instance = Box::new(instance.clone());
         let snapshots = snapshots.clone();
-        self.assume(&Command::Instance(InstanceCommand::Import { instance, snapshots }))
+        self.apply_to_preview(&Command::Instance(InstanceCommand::Import { instance, snapshots }))
     }
 
     /// Starts the operation that restores everything. See [`Restore::start`].
@@ -150,14 +153,15 @@ impl NewVolumes {
             let restored = self.restore(root, &call, &handle).await?;
             let view = call.latest();
             for volume in restored.iter().filter_map(|id| view.volumes.get(id)) {
-                call.happened("storage-volume-created", volume_resource::url(volume), Some(&volume.project));
+                call.publish_event("storage-volume-created", volume_resource::url(volume), Some(&volume.project));
             }
-            call.happened_to("instance-created", &instance);
+            call.publish_instance_event("instance-created", &instance);
             Ok(serde_json::Map::new())
         }))
     }
 
-    /// Restores the volumes and then the instance, or nothing. Returns the volumes.
+    /// Restores the volumes and then the instance, and returns the volumes. If either step fails, the new volumes are
+    /// deleted.
     pub(crate) async fn restore(self, root: Root, call: &Call, handle: &Handle) -> Result<Vec<VolumeId>, Error> {
         let NewVolumes { volumes, addresses, alternative, .. } = self;
         let mut begun = Vec::new();
@@ -178,8 +182,8 @@ impl NewVolumes {
     }
 }
 
-/// Returns a name for the volume `old` of a new instance: that one if it `may_keep` it and it is free, or else one that
-/// starts with the instance's name.
+/// Returns a free name for the volume `old` of a new instance: the old name if it is free and `may_keep` is set, or
+/// else one that starts with the instance's name.
 pub(crate) fn free_name(
     view: &StateView,
     pool: &PoolName,
@@ -216,7 +220,8 @@ fn redirect<'a>(
     }
 }
 
-/// Names the volume as the backup and its files do: the new one does not exist after a failure.
+/// Returns the error for a volume that cannot be restored. It uses the name in the backup, because the new volume does
+/// not exist after a failure.
 pub(crate) fn failed(volume: &AttachedVolume, error: &Error, alternative: &str) -> Error {
     let AttachedVolume { pool, name, devices, .. } = volume;
     let device = devices.first().map(|device| format!(" of device {device}")).unwrap_or_default();

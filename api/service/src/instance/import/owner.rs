@@ -10,10 +10,7 @@ use basalt_model::{GroupName, NodeId, ProjectName, StateView, keys, restriction}
 use crate::call::Call;
 use crate::error::Error;
 
-/// Returns this member if it may have the instance, otherwise another one that may.
-///
-/// # Errors
-/// There is none.
+/// Returns this member if it may host the instance, otherwise another one that may. Fails if there is none.
 pub fn choose(call: &Call, project: &ProjectName, target: &Target) -> Result<NodeId, Error> {
     choose_near(&call.view, project, target, call.me())
 }
@@ -26,14 +23,15 @@ pub(crate) fn choose_near(
     near: NodeId,
 ) -> Result<NodeId, Error> {
     let groups = view.projects.get(project).and_then(restriction::groups);
-    let able = view.members.values().filter(|member| view.online(member.id) && takes(member, target, groups.as_ref()));
+    let able =
+        view.members.values().filter(|member| view.online(member.id) && can_host(member, target, groups.as_ref()));
     let able: Vec<NodeId> = able.map(|member| member.id).collect();
     let nobody =
         || Error::Refused("no member that is online may host the instance: choose another with --target".into());
     able.iter().find(|member| **member == near).or(able.first()).copied().ok_or_else(nobody)
 }
 
-fn takes(member: &Member, target: &Target, groups: Option<&BTreeSet<GroupName>>) -> bool {
+fn can_host(member: &Member, target: &Target, groups: Option<&BTreeSet<GroupName>>) -> bool {
     let open_to = keys::member::SCHEDULER_INSTANCE.text(&member.config).unwrap_or("all");
     let is_meant = match target {
         Target::Any => open_to == "all",
@@ -55,14 +53,18 @@ mod tests {
         let member = Member { groups: [group("a")].into(), ..testing::member(NodeId(1), "m1") };
         let any = |groups: &[&str]| {
             let groups = groups.iter().map(|name| group(name)).collect();
-            takes(&member, &Target::Any, Some(&groups))
+            can_host(&member, &Target::Any, Some(&groups))
         };
         assert!(any(&["a", "b"]) && !any(&["b"]) && !any(&[]));
-        assert!(takes(&member, &Target::Group(group("a")), None) && !takes(&member, &Target::Group(group("b")), None));
+        assert!(
+            can_host(&member, &Target::Group(group("a")), None) && !can_host(&member, &Target::Group(group("b")), None)
+        );
         let evacuated = Member { duty: Duty::Evacuated, ..member.clone() };
-        assert!(!takes(&evacuated, &Target::Any, None));
+        assert!(!can_host(&evacuated, &Target::Any, None));
         let config = [(keys::member::SCHEDULER_INSTANCE.name().to_owned(), "manual".to_owned())].into();
         let manual = Member { config, ..member };
-        assert!(!takes(&manual, &Target::Any, None) && takes(&manual, &Target::Member(manual.name.clone()), None));
+        assert!(
+            !can_host(&manual, &Target::Any, None) && can_host(&manual, &Target::Member(manual.name.clone()), None)
+        );
     }
 }

@@ -20,18 +20,18 @@ pub(super) fn inherit(view: &StateView, index: &Index, instance: &mut Instance, 
     if index.config.container.as_ref().is_some_and(|found| was_inherited("", &found.devices, &found.expanded_devices)) {
         // The restore raises the size if the files need more.
         let may_shrink = instance.spec.kind == Kind::Container;
-        uncover(view, &instance.project, &mut instance.spec, may_shrink);
+        use_profile_root(view, &instance.project, &mut instance.spec, may_shrink);
     }
     for (name, snapshot) in index.snapshots.iter().zip(snapshots) {
         let known = index.config.snapshots.iter().find(|known| known.name == *name);
         if known.is_some_and(|known| was_inherited(name, &known.devices, &known.expanded_devices)) {
-            uncover(view, &instance.project, &mut snapshot.spec, false);
+            use_profile_root(view, &instance.project, &mut snapshot.spec, false);
         }
     }
 }
 
 /// Removes the root device of `spec` if a profile has one in the same pool, and that is large enough.
-fn uncover(view: &StateView, project: &ProjectName, spec: &mut Spec, may_shrink: bool) {
+fn use_profile_root(view: &StateView, project: &ProjectName, spec: &mut Spec, may_shrink: bool) {
     let Some((name, saved)) = view.root_device(project, spec) else { return };
     let mut bare = spec.clone();
     bare.devices.remove(&name);

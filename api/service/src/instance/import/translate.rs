@@ -1,4 +1,4 @@
-//! Turns the configuration of a foreign instance into one that a user could ask for here.
+//! Translates the configuration of an instance from another server into one that is valid in this cluster.
 
 use basalt_model::instance::{Devices, Kind, Origin, Spec};
 use basalt_model::keys::{self, InvalidKey, disk, instance};
@@ -22,15 +22,15 @@ pub(crate) struct Foreign<'a> {
     pub(crate) profiles: &'a [String],
 }
 
-/// What it becomes here.
+/// The result of the translation.
 #[derive(Debug)]
 pub(crate) struct Translated {
     pub(crate) spec: Spec,
-    /// What this cluster does not have, or does not know.
+    /// Settings that were dropped because this cluster does not support them, or lacks the objects that they refer to.
     pub(crate) left_out: Vec<String>,
 }
 
-/// Where it will be placed.
+/// The project and pool that the instance is imported into.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Place<'a> {
     pub(crate) view: &'a StateView,
@@ -44,7 +44,7 @@ impl Place<'_> {
         let mut left_out = Vec::new();
         let mut spec = Spec {
             kind: self.kind,
-            // An unknown one is refused when the instance starts.
+            // An unknown architecture is refused when the instance starts.
             architecture: spec::architecture(foreign.architecture).unwrap_or_else(|_| foreign.architecture.to_owned()),
             origin: Origin::External,
             description: foreign.description.to_owned(),
@@ -71,12 +71,13 @@ impl Place<'_> {
         self.keep_protection(&mut spec, foreign, &mut left_out);
         let lost = adapt::lost_devices(self.view, self.project, &spec);
         set_aside::devices(self.view, self.project, &mut spec, lost.keys());
-        left_out.extend(adapt::reported(&[], &lost));
+        left_out.extend(adapt::describe_omissions(&[], &lost));
         self.add_root(&mut spec, foreign, &mut left_out);
         Translated { spec, left_out }
     }
 
-    /// Sets what the instance had from its profiles and would lose with those of this cluster.
+    /// Copies into `spec` the security settings that the instance had from its profiles, and would lose with the
+    /// profiles of this cluster.
     fn keep_protection(&self, spec: &mut Spec, foreign: &Foreign<'_>, left_out: &mut Vec<String>) {
         let own = spec.devices.clone();
         protection::keep_filters(self.view, self.project, spec, foreign.expanded_devices);
@@ -91,7 +92,8 @@ impl Place<'_> {
         }
     }
 
-    /// Keeps what all members accept. Volatile keys were set by the other server, except for those of the image.
+    /// Returns the keys that all members accept. Volatile keys belong to the other server and are dropped, except for
+    /// the base image.
     fn config(&self, foreign: &Map, left_out: &mut Vec<String>) -> Map {
         let mut config = foreign.clone();
         config.retain(|key, value| {
@@ -139,33 +141,34 @@ impl Place<'_> {
         }
         let present = self.view.root_device(self.project, spec);
         if present.as_ref().is_none_or(|(_, same)| *same != root) {
-            // In place of that of the profile: there can be only one.
+            // Use the name of the profile's root disk to override it, because there can be only one.
             let name = present.map_or(name, |(name, _)| name);
             spec.devices.insert(name, root);
         }
     }
 
-    /// Lets the instance be the one that it was, or gives it numbers and addresses of its own if it is `renamed`, or the
-    /// other one is still here. It keeps the fixed addresses that are free; returns the others.
+    /// Keeps the UUIDs and MAC addresses of the saved instance, or generates new ones if it is `renamed` or the
+    /// original is still in the cluster. Keeps the fixed addresses that are free, and describes the others in the
+    /// result.
     pub(crate) fn identify(&self, spec: &mut Spec, foreign: &Foreign<'_>, renamed: bool) -> Vec<String> {
         let text = |key: &str| foreign.config.get(key).map(String::as_str).unwrap_or_default();
         let [uuid, cloud] = [instance::VOLATILE_UUID.name(), instance::VOLATILE_CLOUD_INIT_INSTANCE_ID.name()];
-        volatile::identify(&mut spec.config);
+        volatile::generate_identity(&mut spec.config);
         let taken = address::taken(self.view, self.project, &spec.devices);
         address::leave_out(&mut spec.devices, &taken, &Devices::new());
-        if renamed || is_here(self.view, foreign.config) {
-            return address::reported(&taken);
+        if renamed || exists_in_cluster(self.view, foreign.config) {
+            return address::describe_taken(&taken);
         }
         for key in [uuid, cloud].into_iter().filter(|key| Uuid::parse_str(text(key)).is_ok()) {
             spec.config.insert(key.to_owned(), text(key).to_owned());
         }
         spec.config.extend(macs(foreign.config).map(|(key, mac)| (key.clone(), mac.to_string())));
-        address::reported(&taken)
+        address::describe_taken(&taken)
     }
 }
 
 /// Whether the instance with this configuration is in the cluster, under whatever name.
-pub(crate) fn is_here(view: &StateView, config: &Map) -> bool {
+pub(crate) fn exists_in_cluster(view: &StateView, config: &Map) -> bool {
     let key = instance::VOLATILE_UUID.name();
     let has_uuid = |uuid: &String| view.instances.values().any(|other| other.spec.config.get(key) == Some(uuid));
     config.get(key).is_some_and(has_uuid) || macs(config).any(|(_, mac)| view.instances.has_mac(mac))

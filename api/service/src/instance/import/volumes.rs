@@ -23,8 +23,9 @@ pub(super) fn match_files(index: &mut Index, files: &[Box<dyn BackupFile>]) -> R
     Ok(Vec::new())
 }
 
-/// A member that has all of the instance's volumes that still exist: `me` if it is one. The stock clients cannot name one.
-/// If the request `has_volumes`, those that were exported with the instance do not count: it gets its own.
+/// Returns a member that owns all of the instance's existing volumes, preferring `me`. The LXD and Incus clients cannot
+/// name a member. If the request `has_volumes`, the exported volumes are ignored, because they are restored as new
+/// volumes.
 pub fn with_volumes(
     view: &StateView,
     project: &ProjectName,
@@ -47,7 +48,7 @@ pub fn with_volumes(
 }
 
 /// Whether a volume is provably not one of those that the saved instance had, or that it can attach now.
-pub(super) fn is_other(view: &StateView, index: &Index, volume: &CustomVolume) -> bool {
+pub(super) fn is_unrelated_volume(view: &StateView, index: &Index, volume: &CustomVolume) -> bool {
     let Some(saved) = &index.config.container else { return false };
     // A project that is gone may have used the volumes of the default project.
     let is_apart =

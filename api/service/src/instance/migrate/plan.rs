@@ -9,7 +9,7 @@ use basalt_model::instance::{Instance, VM_MEMORY};
 use basalt_model::keys::instance::LIMITS_MEMORY;
 use basalt_model::volume::CustomVolume;
 use basalt_model::{ClusterState, Command, InstanceId, NodeId, PoolName, VolumeId};
-use basalt_scheduler::{Choice, choice, fits, migration_id};
+use basalt_scheduler::{Choice, choice, fits, move_request};
 use basalt_types::instance::Rename;
 use basalt_types::migration as wire;
 use futures_util::{StreamExt, stream};
@@ -24,14 +24,14 @@ use crate::outcome::{self, Shown};
 use crate::render::{self, Live};
 
 /// Time limit for the estimates of one request. It must end well before the 60 seconds that a client waits for the response.
-const MEASURING: Duration = Duration::from_secs(20);
+const ESTIMATE_TIMEOUT: Duration = Duration::from_secs(20);
 /// Number of instances that are measured at the same time.
-const AT_ONCE: usize = 4;
+const MAX_CONCURRENT_ESTIMATES: usize = 4;
 
 pub async fn post(call: Call, name: String, body: Rename) -> Shown<wire::Plan> {
     call.on_leader()?;
     let instance = call.instance(&name)?;
-    if send::is_wanted(&call, &body) || !is_move(&call, &body) {
+    if send::targets_other_server(&call, &body) || !is_move(&call, &body) {
         let why = "only a move to another member, pool or project of this cluster can be planned";
         return Err(Error::Refused(why.into()));
     }
@@ -42,16 +42,17 @@ pub async fn post(call: Call, name: String, body: Rename) -> Shown<wire::Plan> {
     let spec = &proposal.plan.spec;
     let volumes = call.view.volumes_to_move(&instance, project, spec);
     let pool = call.view.root_pool(project, spec);
-    let plan = tried(&call, &instance, proposal, &live)?;
-    let moved = Moved { instance: &instance, pool, volumes };
-    outcome::shown(sized(&call, moved, plan, Instant::now() + MEASURING).await)
+    let plan = simulate_move(&call, &instance, proposal, &live)?;
+    let moved = MovedDisks { instance: &instance, pool, volumes };
+    outcome::shown(with_size(&call, moved, plan, Instant::now() + ESTIMATE_TIMEOUT).await)
 }
 
-/// Makes the command of a move go to the `member` that its plan has named, if any. Returns that member, and the reason.
+/// Directs the command of a move to the `member` that its plan has named, if any. Returns that member and the reason.
 ///
 /// # Errors
-/// The member can no longer take the instance. A caller that may not choose members needs it to be the scheduler's choice.
-pub(super) fn follow(
+/// The member can no longer take the instance, or it is no longer the scheduler's choice and the caller may not choose
+/// members.
+pub(super) fn apply_planned_member(
     call: &Call,
     id: InstanceId,
     command: &mut Command,
@@ -66,11 +67,11 @@ pub(super) fn follow(
     let node = call.view.members.values().find(|known| known.name.as_str() == member).ok_or_else(outdated)?.id;
     let mut state = ClusterState::clone(&call.view);
     state.apply(command)?;
-    let request = state.instances.get(&id).and_then(|instance| migration_id(&state, instance)).ok_or_else(outdated)?;
+    let request = state.instances.get(&id).and_then(|instance| move_request(&state, instance)).ok_or_else(outdated)?;
     let loads = call.loads();
     let chosen = match choice(&state, &loads, &request) {
         Ok(best) if best.node == node => best,
-        _ if call.who.full() && fits(&state, &loads, &request, node).is_ok() => {
+        _ if call.who.has_full_access() && fits(&state, &loads, &request, node).is_ok() => {
             Choice { node, why: "the plan of the move named it".into() }
         }
         _ => return Err(outdated()),
@@ -85,18 +86,18 @@ pub(super) fn follow(
 pub(crate) async fn with_sizes(call: &Call, plans: Vec<(&Instance, wire::Plan)>) -> Vec<wire::Plan> {
     let mut counted = BTreeSet::new();
     let mut pending = Vec::new();
-    let deadline = Instant::now() + MEASURING;
+    let deadline = Instant::now() + ESTIMATE_TIMEOUT;
     for (instance, plan) in plans {
         let mut volumes = call.view.volumes_to_move(instance, &instance.project, &instance.spec);
         volumes.retain(|volume| !plan.to.is_empty() && counted.insert(volume.id));
         let pool = call.view.pool_of(instance.id.into());
-        pending.push(sized(call, Moved { instance, pool, volumes }, plan, deadline));
+        pending.push(with_size(call, MovedDisks { instance, pool, volumes }, plan, deadline));
     }
-    stream::iter(pending).buffered(AT_ONCE).collect().await
+    stream::iter(pending).buffered(MAX_CONCURRENT_ESTIMATES).collect().await
 }
 
 /// The disks of a move.
-struct Moved<'a> {
+struct MovedDisks<'a> {
     instance: &'a Instance,
     /// The pool that the root volume goes to.
     pool: Option<PoolName>,
@@ -104,8 +105,8 @@ struct Moved<'a> {
 }
 
 /// Gives a plan the bytes that the move would send. Without an estimate, it keeps the last sample of the root volume.
-async fn sized(call: &Call, moved: Moved<'_>, plan: wire::Plan, deadline: Instant) -> wire::Plan {
-    let Moved { instance, pool, mut volumes } = moved;
+async fn with_size(call: &Call, moved: MovedDisks<'_>, plan: wire::Plan, deadline: Instant) -> wire::Plan {
+    let MovedDisks { instance, pool, mut volumes } = moved;
     let root = VolumeId::from(instance.id);
     let (Some(from), Some(pool)) = (call.view.volume_owner(root), pool) else {
         return wire::Plan { size_is_fallback: plan.size.is_some(), ..plan };
@@ -122,9 +123,9 @@ async fn sized(call: &Call, moved: Moved<'_>, plan: wire::Plan, deadline: Instan
     let stays = call.view.is_shared_pool(&pool) && call.view.pool_of(root).as_ref() == Some(&pool);
     volumes.retain(|volume| !call.view.is_shared_pool(&volume.pool));
     let estimate = async {
-        let mut bytes = if stays { 0 } else { call.ports.volumes.bytes_to_move(root, (to, &pool)).await? };
+        let mut bytes = if stays { 0 } else { call.ports.volumes.bytes_to_move(root, to, &pool).await? };
         for volume in volumes {
-            bytes = bytes.saturating_add(call.ports.volumes.bytes_to_move(volume.id, (to, &volume.pool)).await?);
+            bytes = bytes.saturating_add(call.ports.volumes.bytes_to_move(volume.id, to, &volume.pool).await?);
         }
         Some(bytes)
     };
@@ -146,13 +147,13 @@ fn memory(state: &ClusterState, instance: &Instance, owner: NodeId) -> u64 {
 ///
 /// # Errors
 /// The request would be refused.
-fn tried(call: &Call, instance: &Instance, proposal: Proposal, live: &Live) -> Result<wire::Plan, Error> {
+fn simulate_move(call: &Call, instance: &Instance, proposal: Proposal, live: &Live) -> Result<wire::Plan, Error> {
     let mut state = ClusterState::clone(&call.view);
     let known = render::plan(&call.view, instance, live);
     let (known, hindrance) = match proposal.guest {
         Guest::RunsOn => match call.view.live_migration_blocker(instance) {
             Some(why) => (wire::Plan { guest: wire::Guest::Stops, ..known }, Some(why)),
-            None => (render::on_its_way(known, instance, live), None),
+            None => (render::with_running_guest(known, instance, live), None),
         },
         Guest::Stops(why) => {
             stopped::stop(&mut state, instance.id);
@@ -172,6 +173,6 @@ fn tried(call: &Call, instance: &Instance, proposal: Proposal, live: &Live) -> R
 /// Returns the destination that the leader would choose for a move that has begun, or why there is none; `None` if the
 /// instance stays on its member.
 fn destination(call: &Call, state: &ClusterState, id: InstanceId) -> Option<Result<Choice, String>> {
-    let request = migration_id(state, state.instances.get(&id)?)?;
+    let request = move_request(state, state.instances.get(&id)?)?;
     Some(load::shown_choice(&call.who, choice(state, &call.loads(), &request)))
 }

@@ -1,4 +1,4 @@
-//! Takes an instance from another server, or brings an earlier copy of it up to date.
+//! Receives an instance from another server, or refreshes an earlier copy of it.
 //!
 //! ```text
 //!  request: configuration -------.              .--> Import  --> a new instance

@@ -15,7 +15,7 @@ use crate::migration;
 use crate::outcome::Outcome;
 
 /// Whether a request is about another server, not about another member, pool or project.
-pub(crate) fn is_wanted(call: &Call, body: &Rename) -> bool {
+pub(crate) fn targets_other_server(call: &Call, body: &Rename) -> bool {
     let is_near = call.target().is_some() || !body.pool.is_empty() || !body.project.is_empty();
     body.target.is_some() || body.migration && !is_near
 }
@@ -35,20 +35,22 @@ pub(crate) async fn instance(mut call: Call, name: &str, body: Rename) -> Outcom
     }
     let alone = body.instance_only || body.container_only;
     let subject = Subject::Instance(Box::new(instance.spec.clone()));
-    send(&call, instance, (subject, None, alone), body)
+    send(&call, instance, &subject, None, alone, body)
 }
 
 /// Sends an instance as it was when one of its snapshots was taken.
 pub(crate) async fn snapshot(mut call: Call, name: &str, snapshot: &str, body: Rename) -> Outcome {
     let instance = call.local_instance(name).await?;
     let found = find_snapshot::find(&call, &instance, snapshot)?;
-    send(&call, instance, (Subject::Instance(Box::new(found.spec)), Some(found.id), true), body)
+    send(&call, instance, &Subject::Instance(Box::new(found.spec)), Some(found.id), true, body)
 }
 
 fn send(
     call: &Call,
     instance: Instance,
-    (subject, point, alone): (Subject, Option<SnapshotId>, bool),
+    subject: &Subject,
+    point: Option<SnapshotId>,
+    alone: bool,
     body: Rename,
 ) -> Outcome {
     let new = call.instance_operation("Migrating instance", &instance);
@@ -57,7 +59,7 @@ fn send(
     let payload_kind = payload_kind(instance.spec.kind);
     let runs = payload_kind == PayloadKind::Container && point.is_none() && instance.runs();
     let volume = instance.id.into();
-    let (config, snapshots) = describe(&call.view, &Owner::Instance(Box::new(instance)), &subject, |_| !alone);
+    let (config, snapshots) = describe(&call.view, &Owner::Instance(Box::new(instance)), subject, |_| !alone);
     migration::send(call, new, body.target, Payload { payload_kind, volume, pool, point, snapshots, config, runs })
 }
 

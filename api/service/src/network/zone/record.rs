@@ -74,9 +74,9 @@ pub async fn create(call: Call, zone: String, body: wire::Record) -> Outcome {
         generation: Generation(1),
     };
     let added = propose(&call, &zone, record, Expect::Absent).await?;
-    call.happened("network-zone-record-created", path(&zone, &name), Some(&zone.project));
+    call.publish_event("network-zone-record-created", path(&zone, &name), Some(&zone.project));
     let location = path(&zone, &name) + &zone.project.suffix();
-    call.zones_changed(added.version).await.notify(outcome::created(&location))
+    call.zones_changed(added.version).await.add_warning(outcome::created(&location))
 }
 
 pub async fn put(call: Call, zone: String, name: String, body: wire::RecordPut) -> Outcome {
@@ -103,10 +103,10 @@ pub async fn patch(call: Call, zone: String, name: String, body: wire::RecordPut
 
 async fn update(call: &Call, zone: &Zone, present: &Record, record: Record) -> Outcome {
     call.check_tag(|| tag(present))?;
-    let expect = Expect::Present(call.bound_to(present.generation));
+    let expect = Expect::Present(call.expected_generation(present.generation));
     let updated = propose(call, zone, record, expect).await?;
-    call.happened("network-zone-record-updated", path(zone, &present.name), Some(&zone.project));
-    call.zones_changed(updated.version).await.notify(outcome::done())
+    call.publish_event("network-zone-record-updated", path(zone, &present.name), Some(&zone.project));
+    call.zones_changed(updated.version).await.add_warning(outcome::done())
 }
 
 async fn propose(call: &Call, zone: &Zone, record: Record, expect: Expect) -> Result<Applied, Error> {
@@ -119,6 +119,6 @@ pub async fn delete(call: Call, zone: String, name: String) -> Outcome {
     let source = path(&zone, &name);
     let removal = ZoneCommand::RemoveRecord { zone: zone.name.clone(), name };
     let deleted = call.propose(Command::Zone(removal)).await?;
-    call.happened("network-zone-record-deleted", source, Some(&zone.project));
-    call.zones_changed(deleted.version).await.notify(outcome::done())
+    call.publish_event("network-zone-record-deleted", source, Some(&zone.project));
+    call.zones_changed(deleted.version).await.add_warning(outcome::done())
 }

@@ -1,5 +1,5 @@
-//! Records for what another server sends. Clients copy the configuration into the request, so it is handled like that
-//! of a backup file: what this cluster does not have is omitted, with a warning.
+//! Builds the records of a volume that another server sends. Clients copy the configuration into the request, so it is
+//! handled like that of a backup file: keys that this cluster does not accept are omitted, with a warning.
 
 use async_trait::async_trait;
 use basalt_model::command::VolumeCommand;
@@ -22,14 +22,14 @@ use crate::volume::{edit, import, refresh};
 use crate::volume_resource::{operation, url};
 use crate::wait;
 
-/// What a request asks for.
+/// A parsed request to receive a volume.
 pub(crate) struct ReceiveRequest {
     /// The earlier copy that is brought up to date.
     old: Option<CustomVolume>,
     content: Content,
     pool: Pool,
     volume: wire::Volume,
-    /// Without snapshots.
+    /// Whether to omit the snapshots.
     alone: bool,
     exclude_older: bool,
 }
@@ -37,18 +37,18 @@ pub(crate) struct ReceiveRequest {
 /// A volume that waits for its content.
 pub(crate) struct Record {
     volume: CustomVolume,
-    /// Number of the refresh, if that is what it is.
+    /// Job number, if this is a refresh.
     job: Option<u64>,
 }
 
 /// Snapshots that are missing here.
 #[derive(Default)]
 struct Chosen {
-    /// As the other server calls them, oldest first.
+    /// Their names on the other server, oldest first.
     names: Vec<String>,
     /// Names and times that they get here.
     records: Vec<Snapshot<VolumeSpec>>,
-    /// Those here that the other server does not have.
+    /// Local snapshots that the other server does not have.
     obsolete: Vec<SnapshotId>,
 }
 
@@ -92,7 +92,9 @@ impl ReceiveRequest {
     fn records(&self, call: &Call, found: &Config, names: Vec<String>) -> Result<import::Records, Error> {
         let mut volume = self.volume.clone();
         let size = found.volume.as_ref().and_then(|volume| volume.config.get(SIZE.name()));
-        if let Some(size) = size.filter(|_| self.content != Content::Files) {
+        if self.content != Content::Files
+            && let Some(size) = size
+        {
             volume.config.entry(SIZE.to_string()).or_insert_with(|| size.clone());
         }
         let config =
@@ -103,7 +105,7 @@ impl ReceiveRequest {
         for snapshot in &mut snapshots {
             snapshot.volume = old.id;
         }
-        // It keeps its configuration.
+        // A refreshed copy keeps its own configuration.
         Ok((old.clone(), snapshots, Vec::new()))
     }
 
@@ -151,7 +153,8 @@ impl receive::ReceiveRequest for ReceiveRequest {
         let found = incoming.choose(&chosen.names, self.old.is_some()).await?;
         let (volume, mut snapshots, mut warnings) = self.records(call, &found, chosen.names)?;
         for (snapshot, chosen) in snapshots.iter_mut().zip(chosen.records) {
-            (snapshot.name, snapshot.created_at) = (chosen.name, chosen.created_at);
+            snapshot.name = chosen.name;
+            snapshot.created_at = chosen.created_at;
         }
         let ids = snapshots.iter().map(|snapshot| snapshot.id).collect();
         let command = self.command(&volume, snapshots, chosen.obsolete);
@@ -161,7 +164,7 @@ impl receive::ReceiveRequest for ReceiveRequest {
                 Some(refresh::begin(call, old, &of_source.config, command).await?)
             }
             None => {
-                warnings.extend(edit::unlimited(call, &volume));
+                warnings.extend(edit::unenforced_size_warning(call, &volume));
                 call.propose(Command::Volume(command)).await?;
                 None
             }
@@ -181,7 +184,7 @@ impl receive::ReceiveRequest for ReceiveRequest {
                 "storage-volume-created"
             }
         };
-        call.happened(event, url(&volume), Some(&volume.project));
+        call.publish_event(event, url(&volume), Some(&volume.project));
         Ok(())
     }
 }

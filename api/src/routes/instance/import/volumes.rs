@@ -7,8 +7,8 @@ use crate::call::HttpCall;
 use crate::error::Error;
 use crate::routes::peek;
 
-/// Looks at the beginning of the file, and leaves the request as it was. No member is returned if any would do, or if the file
-/// cannot be read: the import then says why.
+/// Returns the member that has the instance's volumes, without consuming the request body. Returns `None` if any member
+/// is suitable, or if the file cannot be read: the import reports that error later.
 pub(super) async fn member(
     call: &HttpCall,
     project: &ProjectName,

@@ -1,4 +1,4 @@
-//! Backups of volumes that users have made. Those of root volumes belong to the instances.
+//! Backups of custom volumes. Root volumes are backed up with their instances.
 
 use basalt_service::backup::{self as service, Owner};
 use basalt_service::outcome::{Outcome, Shown};
@@ -62,6 +62,6 @@ async fn delete(call: HttpCall, place: Place) -> Outcome {
 
 async fn export(mut call: HttpCall, place: Place) -> Reply {
     let volume = find::local(&mut call, &place).await?;
-    find::here(&call, &volume)?;
+    find::check_local(&call, &volume)?;
     backup::export(call, Owner::Volume(Box::new(volume)), &place.backup).await
 }

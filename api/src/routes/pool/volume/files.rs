@@ -47,14 +47,14 @@ fn path(call: &HttpCall) -> Result<&str, Error> {
 }
 
 fn happened(call: &HttpCall, action: &str, volume: &CustomVolume) {
-    call.happened(action, url(volume), Some(&volume.project));
+    call.publish_event(action, url(volume), Some(&volume.project));
 }
 
 async fn get(mut call: HttpCall, place: Place) -> Reply {
     let volume = find::with_files(&mut call, &place).await?;
     let tree = match place.snapshot.as_str() {
         "" => Tree::Volume(volume.id),
-        snapshot => Tree::Snapshot(volume.id, find::existing(&call, &volume, snapshot)?.id),
+        snapshot => Tree::Snapshot(volume.id, find::snapshot_named(&call, &volume, snapshot)?.id),
     };
     let links = files::Links::from_flag(call.flag("follow"));
     let answer = files::get(call.ports.files.clone(), tree, path(&call)?, links, &call.method).await?;

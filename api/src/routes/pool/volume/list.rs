@@ -21,9 +21,9 @@ use crate::reply::{self, Reply};
 /// Volumes that a request covers.
 struct Scope {
     projects: Vec<ProjectName>,
-    /// Only those of this member.
+    /// If set, only the volumes on this member.
     on: Option<NodeId>,
-    /// Whether the answer says who uses them.
+    /// Whether the response includes `used_by`.
     users: bool,
 }
 
@@ -50,7 +50,7 @@ pub(super) async fn list(call: HttpCall, place: Place) -> Reply {
     let scope = Scope::of(&call)?;
     let mut volumes = Vec::new();
     if kind.is_none_or(|kind| kind == Kind::Custom) {
-        volumes.extend(of_users(&call, &pool, &scope));
+        volumes.extend(of_custom_volumes(&call, &pool, &scope));
     }
     if kind.is_none_or(|kind| matches!(kind, Kind::Root(_))) {
         volumes.extend(of_instances(&call, &pool, &scope, kind));
@@ -58,7 +58,7 @@ pub(super) async fn list(call: HttpCall, place: Place) -> Reply {
     if kind.is_none_or(|kind| kind == Kind::Image) {
         volumes.extend(of_images(&call, &pool, &scope).await);
     }
-    volumes.retain(|volume| filter.takes(volume));
+    volumes.retain(|volume| filter.matches(volume));
     volumes
         .sort_by(|a, b| (&a.kind, &a.name, &a.project, &a.location).cmp(&(&b.kind, &b.name, &b.project, &b.location)));
     match call.recursion() {
@@ -82,7 +82,7 @@ pub(super) async fn get(call: HttpCall, place: Place) -> Reply {
     let shown = match place.kind()? {
         Kind::Custom => {
             let volume = find::custom(&call, &place)?;
-            return reply::sync_etag(of_user(&call, &volume, true), &tag(&volume));
+            return reply::sync_etag(of_custom_volume(&call, &volume, true), &tag(&volume));
         }
         Kind::Root(kind) => {
             let instance = find::owner(&call, &place, kind)?;
@@ -99,15 +99,15 @@ pub(super) async fn get(call: HttpCall, place: Place) -> Reply {
     reply::sync_etag(shown, &etag)
 }
 
-/// Converts a volume that a user has made.
-pub(super) fn of_user(call: &HttpCall, volume: &CustomVolume, users: bool) -> wire::Volume {
+/// Converts a custom volume to its wire type.
+pub(super) fn of_custom_volume(call: &HttpCall, volume: &CustomVolume, users: bool) -> wire::Volume {
     wire::Volume {
         name: volume.name.to_string(),
         kind: "custom".into(),
         content_type: volume.content.as_str().into(),
         description: volume.description.clone(),
         config: volume.config.clone(),
-        used_by: if users { call.seen(call.view.volume_users(volume.id)) } else { Vec::new() },
+        used_by: if users { call.visible_urls(call.view.volume_users(volume.id)) } else { Vec::new() },
         location: render::member(
             &call.view,
             if call.view.is_shared_pool(&volume.pool) { None } else { Some(volume.owner) },
@@ -127,7 +127,7 @@ fn of_snapshot(of: &wire::Volume, name: &str, created_at: Timestamp) -> wire::Vo
     }
 }
 
-fn of_users(call: &HttpCall, pool: &Pool, scope: &Scope) -> Vec<wire::Volume> {
+fn of_custom_volumes(call: &HttpCall, pool: &Pool, scope: &Scope) -> Vec<wire::Volume> {
     let view = &call.view;
     let projects: BTreeSet<ProjectName> = scope.projects.iter().map(|project| view.volume_project(project)).collect();
     let shown = |volume: &&CustomVolume| {
@@ -138,7 +138,7 @@ fn of_users(call: &HttpCall, pool: &Pool, scope: &Scope) -> Vec<wire::Volume> {
             && scope.has(Some(volume.owner))
     };
     let with_snapshots = |volume: &CustomVolume| {
-        let shown = of_user(call, volume, scope.users);
+        let shown = of_custom_volume(call, volume, scope.users);
         let snapshots = view.snapshots_of_volume(volume.id).filter(|snapshot| snapshot.is_ready());
         let mut all: Vec<wire::Volume> = snapshots
             .map(|snapshot| wire::Volume {

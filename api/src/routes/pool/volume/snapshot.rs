@@ -36,9 +36,10 @@ pub(super) fn routes() -> Vec<Route> {
     ]
 }
 
-/// Converts a snapshot for a list. Clients expect the name of the volume in front there, and no time instead of "never".
+/// Converts a snapshot to a list entry. Clients expect the name `VOLUME/SNAPSHOT` there, and no time for "never
+/// expires".
 fn entry(volume: &str, snapshot: wire::Snapshot, expires_at: Timestamp) -> wire::Snapshot {
-    let expires_at = snapshot.expires_at.filter(|_| expires_at != Timestamp::NEVER);
+    let expires_at = if expires_at == Timestamp::NEVER { None } else { snapshot.expires_at };
     wire::Snapshot { name: format!("{volume}/{}", snapshot.name), expires_at, ..snapshot }
 }
 
@@ -57,7 +58,7 @@ async fn list(call: HttpCall, place: Place) -> Reply {
         Kind::Image => Vec::new(),
     };
     let filter = Filter::parse(call.query("filter").unwrap_or_default())?;
-    let all = all.into_iter().filter(|snapshot| filter.takes(snapshot));
+    let all = all.into_iter().filter(|snapshot| filter.matches(snapshot));
     match call.recursion() {
         0 => {
             let suffix = call.project()?.suffix();

@@ -35,7 +35,7 @@ async fn is_export(call: &HttpCall) -> Result<bool, Error> {
     Ok(volume.is_some_and(|volume| volume.content_type == "iso"))
 }
 
-/// Makes a volume of an ISO image. All of it has arrived before the response, as the body ends with that.
+/// Creates a volume from an ISO image. The whole body is read before the response, which would end the upload.
 async fn image(call: HttpCall, pool: &Pool) -> Outcome {
     let announced = call.headers.get(CONTENT_LENGTH).and_then(|value| value.to_str().ok()?.parse().ok()).unwrap_or(0);
     let mut body = call.request.take()?.into_body().into_data_stream();

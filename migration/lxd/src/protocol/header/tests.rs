@@ -69,10 +69,10 @@ fn an_answer_holds_only_what_both_can_do() {
 #[test]
 fn files_of_a_running_guest_come_twice() {
     let offer = Header::offer(Form::Files, Vec::new()).while_running();
-    assert!(offer.answer(Form::Files, &[], false).comes_twice());
-    assert!(!header(CONTAINER).answer(Form::Files, &[], false).comes_twice());
+    assert!(offer.answer(Form::Files, &[], false).sends_files_twice());
+    assert!(!header(CONTAINER).answer(Form::Files, &[], false).sends_files_twice());
     // With memory, which nobody has asked for.
-    assert!(!Header { memory: Some(0), ..offer }.answer(Form::Files, &[], false).comes_twice());
+    assert!(!Header { memory: Some(0), ..offer }.answer(Form::Files, &[], false).sends_files_twice());
 }
 
 #[test]

@@ -1,10 +1,10 @@
-//! What the sender may answer.
+//! Validates the sender's offer.
 
 use crate::error::Error;
 use crate::frame::bad;
 use crate::request::{Base, Offer, Request};
 
-/// Refuses an answer to another request.
+/// Refuses an offer that does not match the request.
 pub(super) fn check(offer: &Offer, request: &Request) -> Result<(), Error> {
     let is_known = match offer.base {
         Base::Nothing => !request.describes,

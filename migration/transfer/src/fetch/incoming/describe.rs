@@ -1,4 +1,4 @@
-//! Descriptions of what the receiver has.
+//! Descriptions of the receiver's existing content, against which the sender computes changes.
 
 use std::io::SeekFrom;
 use std::sync::Arc;
@@ -16,7 +16,7 @@ use crate::scratch::Scratch;
 /// Content that the sender needs a description of.
 pub(super) enum Described {
     Nothing,
-    /// It stays as it is meanwhile.
+    /// A state that does not change during the transfer.
     State(State),
     /// The description of content that is about to change.
     File(File),
@@ -26,7 +26,7 @@ impl Described {
     pub(super) async fn before_it_changes(content: &Attached, scratch: &Scratch) -> Result<Self, Error> {
         let mut file = scratch.file().await?;
         let state = State { view: Arc::new(TreeView::of(content)), live: true };
-        // The next session may be lost, too, and this would read everything again.
+        // Cache the checksums: if the next session is lost, too, everything would have to be read again.
         keep_checksums(state.clone()).await;
         delta::describe(state, &mut file).await?;
         file.seek(SeekFrom::Start(0)).await?;

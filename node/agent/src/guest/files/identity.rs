@@ -20,41 +20,41 @@ pub(super) fn act_as<T>(uid: u32, gid: u32, work: impl FnOnce() -> io::Result<T>
     if me == wanted || (uid == 0 && !me.0.is_root()) {
         return work();
     }
-    let _mask = Mask::put_on(me, wanted)?;
+    let _guard = IdentityGuard::assume(me, wanted.0, wanted.1)?;
     work()
 }
 
-struct Mask {
+struct IdentityGuard {
     me: (Uid, Gid),
-    powers: CapabilitySets,
+    saved_capabilities: CapabilitySets,
 }
 
-impl Mask {
-    fn put_on(me: (Uid, Gid), (uid, gid): (Uid, Gid)) -> io::Result<Mask> {
-        let powers = capabilities(None)?;
-        let mask = Mask { me, powers };
+impl IdentityGuard {
+    fn assume(me: (Uid, Gid), uid: Uid, gid: Gid) -> io::Result<IdentityGuard> {
+        let saved_capabilities = capabilities(None)?;
+        let guard = IdentityGuard { me, saved_capabilities };
         setfsgid(gid);
         setfsuid(uid);
         // Each call returns the previous id and does not report failure, so a second call checks the first.
         if setfsgid(gid) != gid || setfsuid(uid) != uid {
             return Err(Errno::PERM.into());
         }
-        let over_modes = CapabilitySet::CHOWN
+        let mode_overrides = CapabilitySet::CHOWN
             | CapabilitySet::DAC_OVERRIDE
             | CapabilitySet::DAC_READ_SEARCH
             | CapabilitySet::FOWNER
             | CapabilitySet::FSETID;
-        let effective = capabilities(None)?.effective | (over_modes & powers.permitted);
-        set_capabilities(None, CapabilitySets { effective, ..powers })?;
-        Ok(mask)
+        let effective = capabilities(None)?.effective | (mode_overrides & saved_capabilities.permitted);
+        set_capabilities(None, CapabilitySets { effective, ..saved_capabilities })?;
+        Ok(guard)
     }
 }
 
-impl Drop for Mask {
+impl Drop for IdentityGuard {
     fn drop(&mut self) {
         setfsuid(self.me.0);
         setfsgid(self.me.1);
-        let back = set_capabilities(None, self.powers);
+        let back = set_capabilities(None, self.saved_capabilities);
         let uid = setfsuid(self.me.0);
         let gid = setfsgid(self.me.1);
         // Restoring the thread's own ids and permitted capabilities cannot fail. A thread with a wrong identity must

@@ -9,7 +9,7 @@ const NOBODY: u32 = 65_534;
 
 /// A range of ids: `inside..inside + count` in the guest are `outside..outside + count` on the host.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-struct Run {
+struct IdRange {
     inside: u32,
     outside: u32,
     count: u32,
@@ -17,17 +17,17 @@ struct Run {
 
 /// Map of a guest's user ids or group ids.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct Ids(Vec<Run>);
+pub(super) struct Ids(Vec<IdRange>);
 
 impl Ids {
     /// Returns a map in which guest and host ids are the same.
     pub(super) fn same() -> Self {
-        Ids(vec![Run { inside: 0, outside: 0, count: u32::MAX }])
+        Ids(vec![IdRange { inside: 0, outside: 0, count: u32::MAX }])
     }
 
     /// Maps the guest's ids from 0 to `count` host ids from `base`.
     pub(super) fn range(base: u32, count: u32) -> Self {
-        Ids(vec![Run { inside: 0, outside: base, count }])
+        Ids(vec![IdRange { inside: 0, outside: base, count }])
     }
 
     /// Reads `/proc/PID/uid_map` or `gid_map`.
@@ -36,7 +36,7 @@ impl Ids {
         let run = |line: &str| {
             let mut numbers = line.split_ascii_whitespace().map(str::parse);
             match (numbers.next(), numbers.next(), numbers.next()) {
-                (Some(Ok(inside)), Some(Ok(outside)), Some(Ok(count))) => Ok(Run { inside, outside, count }),
+                (Some(Ok(inside)), Some(Ok(outside)), Some(Ok(count))) => Ok(IdRange { inside, outside, count }),
                 _ => Err(bad()),
             }
         };

@@ -59,7 +59,7 @@ pub(super) struct Root {
 
 /// Kind of access to a file.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Use {
+enum AccessKind {
     Read,
     Write,
 }
@@ -94,7 +94,7 @@ impl Root {
         Arc::clone(&self.owners)
     }
 
-    /// Whether a file is in the same file system as `/`: a guest may have others.
+    /// Whether a file is on the guest's root file system, rather than on another mount.
     pub(super) fn has(&self, file: &File) -> bool {
         let device = |node: io::Result<Node>| node.ok().map(|node| node.attributes().identity.0);
         let own = device(self.node(Path::new("/"), true));
@@ -109,14 +109,14 @@ impl Root {
     /// Opens a directory for listing.
     pub(super) fn list(&self, path: &Path) -> io::Result<Listing> {
         let node = self.chroot.node(path, true)?;
-        self.obeys_owner(&node, Use::Read)?;
+        self.check_mode(&node, AccessKind::Read)?;
         node.list()
     }
 
     /// Returns the parent directory of `path`, in which its last name may be created, moved or removed.
     pub(super) fn place(&self, path: &Path) -> io::Result<(Directory, OsString)> {
         let (directory, name) = self.chroot.place(path)?;
-        self.may(directory.node(), Use::Write)?;
+        self.check_access(directory.node(), AccessKind::Write)?;
         Ok((directory, name))
     }
 
@@ -151,10 +151,10 @@ impl Root {
             return Err(Errno::ISDIR.into());
         }
         if how.read || !how.write {
-            self.may(node, Use::Read)?;
+            self.check_access(node, AccessKind::Read)?;
         }
         if how.write {
-            self.may(node, Use::Write)?;
+            self.check_access(node, AccessKind::Write)?;
         }
         let file = node.reopen(how.read, how.write, how.append)?;
         if how.write && how.truncate {
@@ -166,7 +166,7 @@ impl Root {
     /// Applies the given changes in an order that preserves all of them: a change of owner clears set-uid bits.
     pub(super) fn set(&self, node: &Node, set: SetAttributes) -> io::Result<()> {
         if let Some(size) = set.size {
-            self.may(node, Use::Write)?;
+            self.check_access(node, AccessKind::Write)?;
             if node.attributes().kind == NodeKind::Dir {
                 return Err(Errno::ISDIR.into());
             }
@@ -191,24 +191,24 @@ impl Root {
         Ok(())
     }
 
-    /// Refuses what the guest's root may not do as an owner: changes to files with unmapped owners, or on kernel file
-    /// systems.
+    /// Checks that the guest's root may act as the file's owner: the owner must be in the guest's ID map, and the file
+    /// must not be on a kernel file system.
     pub(super) fn owned(&self, node: &Node) -> io::Result<()> {
         let found = node.attributes();
-        if self.owners.know(found.uid, found.gid) { self.holds_files(node) } else { Err(Errno::PERM.into()) }
+        if self.owners.know(found.uid, found.gid) { self.check_file_system(node) } else { Err(Errno::PERM.into()) }
     }
 
-    fn may(&self, node: &Node, what: Use) -> io::Result<()> {
-        self.obeys_owner(node, what)?;
-        self.holds_files(node)
+    fn check_access(&self, node: &Node, what: AccessKind) -> io::Result<()> {
+        self.check_mode(node, what)?;
+        self.check_file_system(node)
     }
 
     /// The guest's root may override file modes only if the owner is in its id map.
-    fn obeys_owner(&self, node: &Node, what: Use) -> io::Result<()> {
+    fn check_mode(&self, node: &Node, what: AccessKind) -> io::Result<()> {
         let found = node.attributes();
         let others = match what {
-            Use::Read => 0o4,
-            Use::Write => 0o2,
+            AccessKind::Read => 0o4,
+            AccessKind::Write => 0o2,
         };
         if self.owners.know(found.uid, found.gid) || found.mode & others != 0 {
             Ok(())
@@ -217,7 +217,7 @@ impl Root {
         }
     }
 
-    fn holds_files(&self, node: &Node) -> io::Result<()> {
+    fn check_file_system(&self, node: &Node) -> io::Result<()> {
         if !self.live || FILE_SYSTEMS.contains(&node.filesystem()?) { Ok(()) } else { Err(Errno::ACCESS.into()) }
     }
 }

@@ -25,14 +25,16 @@ use crate::volume::execute as volume;
 use crate::volume::plan::{SnapshotRequest, VolumeStep, requests};
 use crate::{Agent, Context, device};
 
-/// How long a start waits for the lock on each of the instance's volumes, and a change for their sizes.
-const EXPORTED: Duration = Duration::from_secs(2);
+/// How long a start waits for the lock on each volume, and how long a live update waits for each volume's resize.
+const VOLUME_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Executes one step.
 pub(super) async fn perform(
     agent: &Arc<Agent>,
-    (view, instance): (&StateView, &Instance),
-    (wanted, actual): (&Desired, &Actual),
+    view: &StateView,
+    instance: &Instance,
+    wanted: &Desired,
+    actual: &Actual,
     step: HostStep,
 ) -> Result<(), StepError> {
     let ctx = &agent.ctx;
@@ -41,12 +43,12 @@ pub(super) async fn perform(
         HostStep::Prepare => prepare(agent, view, instance, wanted).await,
         HostStep::Start => start(agent, view, instance, wanted, actual.guest.as_ref()).await,
         HostStep::Stop(_) if memory::is_to_be_saved(wanted) => {
-            // Whoever resumed the VM after a snapshot would discard the saved memory.
+            // Exclude snapshots: resuming the VM after a snapshot would discard the saved memory.
             let _lock = agent.migration.paused.lock(instance.id).await;
             memory::suspend(&**driver(ctx, instance)?, view, instance, memory::spare(ctx, view, instance).await?).await
         }
         HostStep::Stop(mode) => {
-            can_go_on(agent, view, instance, wanted).await?;
+            check_before_stop(agent, view, instance, wanted).await?;
             let begun = Instant::now();
             let stopped = driver(ctx, instance)?.stop(wanted.id, mode);
             if mode.force {
@@ -70,7 +72,7 @@ pub(super) async fn perform(
         }
         HostStep::Resume => {
             match driver(ctx, instance)?.resume(wanted.id).await {
-                // Only its move has paused it, so its user would not think of resuming it.
+                // The migration paused the guest, not its user, so retry instead of reporting a failure.
                 Err(why) if agent.migration.downtimes.lasts(wanted.id) => {
                     return Err(StepError::Busy(why.user_message()));
                 }
@@ -85,11 +87,11 @@ pub(super) async fn perform(
         }
         HostStep::Volume(VolumeStep::RunJob(number)) => {
             volume::run_job(ctx, Volume::root(view, instance), number).await?;
-            // The job has succeeded in any case, and the next start deletes it, too.
+            // Only a warning: the job has succeeded, and the next start deletes the memory too.
             if let Err(why) = memory::forget_foreign(ctx, view, instance).await {
                 tracing::warn!(instance = %instance.name, %why, "cannot delete saved memory that it will not use");
             }
-            spec::went_back(ctx, wanted).await
+            spec::renew_generation_id(ctx, wanted).await
         }
         HostStep::Destroy(leftover) => destroy(ctx, wanted.id, Some(instance), leftover).await,
     }
@@ -101,8 +103,8 @@ async fn newer_request(cluster: &dyn Cluster, wanted: &Desired) {
     let snapshot =
         |options: &SnapshotRequest| matches!(options, SnapshotRequest::Take(_)) && !wanted.snapshots.contains(options);
     let overtakes = |run: &Run| {
-        let runs_on = matches!(run.intent, Intent::Running | Intent::Frozen) && run.start == wanted.run.start;
-        run.request > wanted.run.request && !runs_on
+        let keeps_running = matches!(run.intent, Intent::Running | Intent::Frozen) && run.start == wanted.run.start;
+        run.request > wanted.run.request && !keeps_running
     };
     let mut view = cluster.view();
     while view.instances.get(&wanted.id).is_some_and(|instance| !overtakes(&instance.run))
@@ -112,9 +114,9 @@ async fn newer_request(cluster: &dyn Cluster, wanted: &Desired) {
     }
 }
 
-/// Checks, before the stop of a restart or a restore, that what follows is possible. If not, the guest must not be
-/// stopped.
-async fn can_go_on(
+/// Before the stop of a restart or restore, checks that the start or restore is possible. If not, the guest must keep
+/// running.
+async fn check_before_stop(
     agent: &Arc<Agent>,
     view: &StateView,
     instance: &Instance,
@@ -168,7 +170,7 @@ async fn take_snapshot(
         };
     }
     // Lock first: a copy may hold the volume for a long time, and the VM must not stay paused that long.
-    let _held = ctx.pools.lock(instance.id).snapshot().await;
+    let _guard = ctx.pools.lock(instance.id).snapshot().await;
     let take = volume::take_snapshot(ctx, Volume::root(view, instance), snapshot);
     match instance.spec.kind {
         Kind::Container => take.await,
@@ -197,31 +199,31 @@ pub(super) async fn waits_since_boot(ctx: &Context, instance: &Instance) -> bool
     matches!(driver.inspect(instance.id).await, Ok(Some(guest)) if ended_before_boot(&guest))
 }
 
-/// Looks for a guest that runs, which may end at any time.
+/// Returns the guest's status if it is running or frozen. It may stop at any time.
 async fn running(driver: &dyn InstanceDriver, id: InstanceId) -> Result<Option<GuestStatus>, StepError> {
     Ok(driver.inspect(id).await?.filter(|guest| guest.state != State::Stopped))
 }
 
-/// Gives a running guest the current configuration. It gets its new devices at once, so the networks must be ready for
-/// them.
+/// Applies the current configuration to a running guest. New devices are added at once, so their networks must be
+/// ready.
 async fn prepare(agent: &Arc<Agent>, view: &StateView, instance: &Instance, wanted: &Desired) -> Result<(), StepError> {
     let ctx = &agent.ctx;
     let driver = driver(ctx, instance)?;
-    // If it has ended since, the next plan says what follows.
+    // If the guest has stopped since the plan was made, the next pass handles that.
     let Some(found) = running(&**driver, wanted.id).await? else { return Ok(()) };
-    let mut late = late_disk(agent, view, instance).await;
+    let mut deferred_error = wait_for_disk_sizes(agent, view, instance).await;
     let mut spec = spec::build(agent, view, instance, wanted, Purpose::Change(&found)).await?;
-    if late.is_some() {
-        // It does not follow its configuration yet.
+    if deferred_error.is_some() {
+        // Mark the configuration as not fully applied, so that a later pass repeats this step.
         spec.generation = Generation::default();
     }
-    // From the latest view: the MAC address that a lease is for may just have been drawn.
-    if let Err(why) = connect(ctx, &ctx.cluster.view(), instance).await {
-        // A change that does not need this network must not fail for it. One that does names the device.
+    // Use the latest view: the MAC address for a DHCP lease may just have been generated.
+    if let Err(why) = prepare_networks(ctx, &ctx.cluster.view(), instance).await {
+        // A change that does not need this network must not fail. One that does fails later and names the device.
         tracing::warn!(instance = %instance.name, %why, "a network of the running guest is not ready");
     }
     if ctx.host_network {
-        rule(ctx, wanted.id).await?;
+        apply_nic_rules(ctx, wanted.id).await?;
     }
     grow(ctx, view, instance).await?;
     if !has_size(instance, wanted, Some(&found)) {
@@ -231,37 +233,37 @@ async fn prepare(agent: &Arc<Agent>, view: &StateView, instance: &Instance, want
             Err(StepError::Refused(_)) if view.is_shared_volume(instance.id) => {
                 Some("size: a container on shared storage gets a larger root disk at its next start".into())
             }
-            Err(why) if why.passes() => Some(why),
+            Err(why) if why.is_transient() => Some(why),
             Err(why) => return Err(why),
         };
         if waits.is_some() {
-            // The rest of the configuration does not wait for the size.
+            // Apply the rest of the configuration now; a later pass retries the resize.
             spec.generation = Generation::default();
-            late = waits;
+            deferred_error = waits;
         }
     }
     let prepared = ctx.drivers.prepare(&spec).await;
-    // Only now: until then, a process of a proxy may have listened at a port that the firewall takes over. Also if
-    // another device has failed: it must not hold these up.
-    let translated = if ctx.host_network { translate(ctx, wanted.id).await } else { Ok(()) };
+    // NAT proxies come last: until now, a proxy process may have listened on a port that the firewall takes over. They
+    // are applied even if another device has failed.
+    let proxies_applied = if ctx.host_network { apply_nat_proxies(ctx, wanted.id).await } else { Ok(()) };
     prepared?;
-    translated?;
-    late.map_or(Ok(()), Err)
+    proxies_applied?;
+    deferred_error.map_or(Ok(()), Err)
 }
 
-/// Waits until the disks of a running VM have their sizes; the VM is notified next. Returns the disk that does not.
-async fn late_disk(agent: &Agent, view: &StateView, instance: &Instance) -> Option<StepError> {
+/// Waits until the block volumes of a running VM have been resized. Returns an error for the first one that times out.
+async fn wait_for_disk_sizes(agent: &Agent, view: &StateView, instance: &Instance) -> Option<StepError> {
     for (_, _, volume) in layout::attached_volumes(view, agent.ctx.me, instance) {
         let is_disk = volume.content == Content::Block;
-        if is_disk && tokio::time::timeout(EXPORTED, agent.resized(volume.id, volume.generation)).await.is_err() {
+        if is_disk && tokio::time::timeout(VOLUME_TIMEOUT, agent.resized(volume.id, volume.generation)).await.is_err() {
             return Some(StepError::Busy(format!("storage volume {} does not have its new size yet", volume.name)));
         }
     }
     None
 }
 
-/// Makes sure that the networks of an instance are there, and know it.
-async fn connect(ctx: &Context, view: &StateView, instance: &Instance) -> Result<(), StepError> {
+/// Ensures that an instance's networks exist and are configured for it.
+async fn prepare_networks(ctx: &Context, view: &StateView, instance: &Instance) -> Result<(), StepError> {
     if ctx.host_network {
         ctx.networks.unknown_guests.check(ctx).await?;
         ctx.networks.ready_for(ctx, view, instance).await?;
@@ -272,8 +274,8 @@ async fn connect(ctx: &Context, view: &StateView, instance: &Instance) -> Result
     Ok(())
 }
 
-/// Starts a guest that is down. It stays down until then, as only its instance's own task starts it: nobody has to look
-/// again. `found` is what there was of it when this was planned.
+/// Starts a stopped guest. Only the instance's own task starts it, so its state need not be checked again. `found` is
+/// the guest's status when the step was planned.
 async fn start(
     agent: &Arc<Agent>,
     view: &StateView,
@@ -291,36 +293,36 @@ async fn start(
     if !has_size(instance, wanted, found)
         && let Err(why) = resize(ctx, view, instance).await
     {
-        // If the new size is smaller, it could fill all of the old one, which its project no longer counts.
+        // With its old, larger size, the volume could use space that the project's quota no longer counts.
         if view.is_shared_volume(instance.id) && matches!(why, StepError::Refused(_)) {
             return Err(why);
         }
-        // It holds more than that already. Earlier releases ignored the size, and the container must still start.
+        // The volume already holds more data. Earlier releases ignored the size, and the container must still start.
         tracing::warn!(instance = %instance.name, %why, "starting it with its old size");
     }
     ctx.drivers.prepare(&spec).await?;
-    // What follows needs the values that may just have been drawn, such as MAC addresses for leases.
+    // The next steps need values that may just have been generated, such as MAC addresses for DHCP leases.
     let view = &ctx.cluster.view();
     let Some(instance) = view.instances.get(&wanted.id) else { return Ok(()) };
-    connect(ctx, view, instance).await?;
+    prepare_networks(ctx, view, instance).await?;
     if ctx.host_network {
-        rule(ctx, wanted.id).await?;
-        translate(ctx, wanted.id).await?;
+        apply_nic_rules(ctx, wanted.id).await?;
+        apply_nat_proxies(ctx, wanted.id).await?;
     }
     templates::render(ctx, view, instance, &spec).await?;
     // While this lock is held, no move of the instance can begin: see `volume`.
-    let held = tokio::time::timeout(EXPORTED, ctx.pools.lock(wanted.id).read()).await;
-    let _held = held.map_err(|_| StepError::Busy("its disk is being copied: start it after the copy".into()))?;
-    let _volumes = device::volume::hold(ctx, wanted.id, EXPORTED).await?;
+    let held = tokio::time::timeout(VOLUME_TIMEOUT, ctx.pools.lock(wanted.id).read()).await;
+    let _guard = held.map_err(|_| StepError::Busy("its disk is being copied: start it after the copy".into()))?;
+    let _volumes = device::volume::hold(ctx, wanted.id, VOLUME_TIMEOUT).await?;
     let now = ctx.cluster.view();
-    if now.instances.get(&wanted.id).is_some_and(|i| !i.placement.is_tended()) {
+    if now.instances.get(&wanted.id).is_some_and(|i| !i.placement.is_supervised()) {
         return Err(StepError::Overtaken);
     }
     grow(ctx, view, instance).await?;
     if let Err(why) = snapshot::of_start(ctx, view, instance).await {
         tracing::warn!(instance = %instance.name, %why, "starting it without its scheduled snapshot");
     }
-    // This member may have lost ownership during all of this.
+    // This member may have lost ownership during the steps above.
     let now = ctx.cluster.view();
     let owner = now.instances.get(&wanted.id).and_then(|instance| instance.placement.owner());
     if owner != Some((ctx.me, wanted.epoch)) {
@@ -351,26 +353,26 @@ async fn start(
     Ok(())
 }
 
-/// Whether the volume of a container got its size with the configuration that the guest has. That of a virtual machine
+/// Whether a container's volume was already resized for the guest's configuration. Always true for a VM, whose disk
 /// only grows: see [`grow`].
 fn has_size(instance: &Instance, wanted: &Desired, found: Option<&GuestStatus>) -> bool {
     instance.spec.kind == Kind::VirtualMachine || found.is_some_and(|guest| guest.generation == wanted.configuration)
 }
 
-/// Gives a volume the current size of its root device. That of a container can also get smaller.
+/// Resizes the root volume to the size of the root device. A container's volume can also shrink.
 async fn resize(ctx: &Context, view: &StateView, instance: &Instance) -> Result<(), StepError> {
     let Root { pool, size } = layout::root(view, instance)?;
     let volumes = ctx.pools.get(&pool)?.volumes;
     let resized = volumes.resize(instance.id.into(), size, accounting(view, &pool)).await;
-    resized.map_err(|error| not_resized(view, instance, error))
+    resized.map_err(|error| resize_error(view, instance, error))
 }
 
 /// Adds the name of the root device if its size is refused. The error names the key.
-fn not_resized(view: &StateView, instance: &Instance, error: basalt_storage::Error) -> StepError {
+fn resize_error(view: &StateView, instance: &Instance, error: basalt_storage::Error) -> StepError {
     let is_refused = error.kind() == basalt_storage::ErrorKind::Invalid;
-    match view.root_device(&instance.project, &instance.spec).filter(|_| is_refused) {
-        Some((name, _)) => StepError::from(error).of_device(&name),
-        None => error.into(),
+    match view.root_device(&instance.project, &instance.spec) {
+        Some((name, _)) if is_refused => StepError::from(error).of_device(&name),
+        Some(_) | None => error.into(),
     }
 }
 
@@ -384,18 +386,19 @@ async fn grow(ctx: &Context, view: &StateView, instance: &Instance) -> Result<()
     }
 }
 
-/// Applies the rules of the instance's interfaces, from the latest view: MAC addresses may just have been drawn.
-async fn rule(ctx: &Context, id: InstanceId) -> Result<(), StepError> {
+/// Applies the firewall rules and limits of the instance's interfaces. Uses the latest view, because MAC addresses may
+/// just have been generated.
+async fn apply_nic_rules(ctx: &Context, id: InstanceId) -> Result<(), StepError> {
     ctx.networks.unknown_guests.check(ctx).await?;
     let now = ctx.cluster.view();
     let Some(instance) = now.instances.get(&id) else { return Ok(()) };
     ctx.networks.admit(ctx, &now, instance).await?;
-    ctx.networks.hold(ctx, &now, instance).await?;
-    Ok(ctx.networks.guard(ctx, &now, instance).await?)
+    ctx.networks.apply_interface_rules(ctx, &now, instance).await?;
+    Ok(ctx.networks.apply_acls(ctx, &now, instance).await?)
 }
 
-/// Applies the proxies of an instance that are rules of the host's firewall.
-async fn translate(ctx: &Context, id: InstanceId) -> Result<(), StepError> {
+/// Applies the instance's NAT proxies to the host's firewall.
+async fn apply_nat_proxies(ctx: &Context, id: InstanceId) -> Result<(), StepError> {
     ctx.networks.unknown_guests.check(ctx).await?;
     let now = ctx.cluster.view();
     let Some(instance) = now.instances.get(&id) else { return Ok(()) };
@@ -420,17 +423,17 @@ async fn ensure_volume(
         Origin::Empty => basalt_storage::Origin::Empty,
         Origin::Image(fingerprint) => ctx.images.origin(&*ctx.cluster, view, &root.pool, &store, fingerprint).await?,
         Origin::Copy(copy) => {
-            let _held = ctx.pools.lock(wanted.id).write().await;
+            let _guard = ctx.pools.lock(wanted.id).write().await;
             let to = new_volume(view, instance, wanted, &root);
             return volume::copy(ctx, Volume::root(view, instance), &copy.as_ref().into(), &to).await;
         }
         Origin::External => {
-            let _held = ctx.pools.lock(wanted.id).write().await;
+            let _guard = ctx.pools.lock(wanted.id).write().await;
             let volume = new_volume(view, instance, wanted, &root);
             return ctx.incoming_volumes.accept(&store, &volume).await;
         }
     };
-    let _held = ctx.pools.lock(wanted.id).write().await;
+    let _guard = ctx.pools.lock(wanted.id).write().await;
     let volume = new_volume(view, instance, wanted, &root);
     store.volumes.ensure(&volume, origin).await?;
     Ok(())
@@ -459,7 +462,7 @@ pub(crate) async fn destroy(
 
 async fn destroy_guest(ctx: &Context, id: InstanceId) -> Result<(), StepError> {
     if ctx.host_network {
-        // First: once the guest is gone, nobody looks for its rules.
+        // Remove the proxy rules first: once the guest is gone, no later pass would find them.
         ctx.networks.proxies.release(id).await?;
     }
     ctx.drivers.destroy(id).await?;
@@ -482,7 +485,7 @@ async fn destroy_volumes(
     own: Option<PoolName>,
     pools: Vec<(PoolName, Store)>,
 ) -> Result<(), StepError> {
-    let _held = ctx.pools.lock(id).write().await;
+    let _guard = ctx.pools.lock(id).write().await;
     let mut destroyed = Ok(());
     for (pool, store) in pools {
         let done = match store.volumes.find(id.into()).await {

@@ -49,11 +49,11 @@ fn ranges_of_different_sizes_do_not_overlap() {
     let maps = IdMaps::default();
     let choose = |instance, options: &IdMapOptions| maps.choose(&view, ME, instance, options).unwrap();
     assert_eq!(choose(&new, &options(&[])), range(1_065_536, WIDE));
-    assert_eq!(choose(&new, &options(&[("security.idmap.size", "65536")])), range(1_065_536, SMALL));
+    assert_eq!(choose(&new, &options(&[("security.idmap.size", "65536")])), range(1_065_536, LEGACY_RANGE_SIZE));
     assert_eq!(choose(&new, &options(&[("security.idmap.size", "3000000")])), range(3_000_000, 3_000_000));
     assert_eq!(choose(&new, &options(&[])), range(3_000_000, WIDE), "its own range, made smaller");
     // Where files would have to change owners, a container keeps the range that it has.
-    assert_eq!(choose(&old, &IdMapOptions::of(&map(&[]), true)), range(1_000_000, SMALL));
+    assert_eq!(choose(&old, &IdMapOptions::of(&map(&[]), true)), range(1_000_000, LEGACY_RANGE_SIZE));
     assert_eq!(choose(&old, &options(&[])), range(1_000_000, WIDE), "it grows where it is");
     assert_eq!(choose(&new, &options(&[("raw.idmap", "uid 3000005 7")])), range(2_000_000, WIDE));
 }
@@ -64,7 +64,7 @@ fn a_container_keeps_its_numbers_rather_than_getting_more_of_others() {
     let [crowded, last] = [("crowded", "1000000"), ("last", "1065536")].map(with_base);
     let view = view(&[&crowded, &last]);
     let maps = IdMaps::default();
-    for (instance, expected) in [(&crowded, range(1_000_000, SMALL)), (&last, range(1_065_536, WIDE))] {
+    for (instance, expected) in [(&crowded, range(1_000_000, LEGACY_RANGE_SIZE)), (&last, range(1_065_536, WIDE))] {
         assert_eq!(maps.choose(&view, ME, instance, &options(&[])).unwrap(), expected);
     }
     let asked = options(&[("security.idmap.size", "1000000")]);
@@ -104,7 +104,7 @@ fn files_that_change_owners_need_a_range_above_all_ids() {
         let options = IdMapOptions::of(&map(config), true);
         IdMaps::default().choose(&view(&[&new]), ME, &new, &options).map_err(|refused| refused.to_string())
     };
-    assert_eq!(choose(&[("security.idmap.base", "100000")]), Ok(range(100_000, SMALL)));
+    assert_eq!(choose(&[("security.idmap.base", "100000")]), Ok(range(100_000, LEGACY_RANGE_SIZE)));
     let refused = choose(&[("security.idmap.base", "100000"), ("security.idmap.size", "200000")]).unwrap_err();
     assert!(refused.starts_with("security.idmap.base: must be at least security.idmap.size"), "{refused}");
 }

@@ -1,4 +1,4 @@
-//! Plans for an instance whose latest request is settled: what it does by itself, and what its host's boot did to it.
+//! Plans for an instance whose latest request is settled: reactions to the guest's own state changes and to host boots.
 //!
 //! ```text
 //!   the guest has ended  --> boot.autorestart: start, else report
@@ -15,18 +15,18 @@ use super::{Actual, Desired, HostStep, Message, Step, report, start, stopped};
 
 /// Follows state changes that the guest makes by itself.
 pub(super) fn keep(desired: &Desired, actual: &Actual) -> Vec<Step> {
-    let Some(held) = &desired.report else { return Vec::new() };
+    let Some(last_report) = &desired.report else { return Vec::new() };
     let mut steps = Vec::new();
-    match (held.phase, actual.state()) {
+    match (last_report.phase, actual.state()) {
         (Phase::Running | Phase::Frozen, State::Stopped) => return ended(desired, actual),
         (Phase::Stopped, State::Stopped) => {
-            return if starts_after_boot(desired, held, actual) { start() } else { Vec::new() };
+            return if starts_after_boot(desired, last_report, actual) { start() } else { Vec::new() };
         }
         (Phase::Failed, State::Stopped) => return Vec::new(),
         (Phase::Running, State::Running) => {
             let failure = actual.guest.as_ref().and_then(|guest| guest.failure.clone());
             let is_reported = |reason: &str| reason.starts_with(CRASHED) || reason == UNRESPONSIVE;
-            if failure.is_some() != held.reason.as_deref().is_some_and(is_reported) {
+            if failure.is_some() != last_report.reason.as_deref().is_some_and(is_reported) {
                 steps.push(Message::Report { phase: Phase::Running, made: true, reason: failure }.into());
             }
         }
@@ -40,18 +40,18 @@ pub(super) fn keep(desired: &Desired, actual: &Actual) -> Vec<Step> {
     if actual.guest.as_ref().is_some_and(|g| g.generation != desired.configuration) {
         // Limits and devices apply to a running guest at once; other changes wait for its next start.
         steps.insert(0, HostStep::Prepare.into());
-        if steps.len() == 1 && (held.reason.is_some() || held.generation < desired.generation) {
+        if steps.len() == 1 && (last_report.reason.is_some() || last_report.generation < desired.generation) {
             // If this succeeds, a reported problem is resolved, and the user's change is applied.
-            steps.push(report(held.phase));
+            steps.push(report(last_report.phase));
         }
     }
     steps
 }
 
 /// Whether a guest that is reported as stopped has to start because the host has booted.
-fn starts_after_boot(desired: &Desired, held: &Report, actual: &Actual) -> bool {
-    let wanted = match held.starts_by_itself() {
-        // It was started for that before, and something was missing that may have come since.
+fn starts_after_boot(desired: &Desired, last_report: &Report, actual: &Actual) -> bool {
+    let wanted = match last_report.starts_by_itself() {
+        // An earlier autostart failed for a missing dependency, which may be available now.
         true => desired.autostart.unwrap_or(desired.run.intent == Intent::Running),
         false => desired.boot_is_due && desired.autostart == Some(true),
     };

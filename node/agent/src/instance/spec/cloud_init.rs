@@ -18,7 +18,7 @@ use uuid::Uuid;
 
 use crate::Context;
 use crate::guest::metadata::NodeMetadata;
-use crate::volatile::Drawn;
+use crate::volatile::VolatileChanges;
 
 const ID: &str = keys::VOLATILE_CLOUD_INIT_INSTANCE_ID.name();
 const SEED: &str = keys::VOLATILE_CLOUD_INIT_SEED.name();
@@ -40,18 +40,18 @@ config:
 
 /// Returns the ID for cloud-init. It is a new one if the data or the interfaces have changed. An instance that was last
 /// started by an earlier release keeps its ID until the next change.
-pub(super) fn identify(view: &StateView, config: &Config, drawn: &mut Drawn<'_>) -> String {
-    let instance = drawn.instance;
+pub(super) fn identify(view: &StateView, config: &Config, volatile_changes: &mut VolatileChanges<'_>) -> String {
+    let instance = volatile_changes.instance;
     let seed = checksum(view, instance, config);
     let new = || Uuid::new_v4().to_string();
     let has_changed = instance.spec.config.get(SEED).is_some_and(|before| *before != seed);
-    drawn.set(SEED, seed);
+    volatile_changes.set(SEED, seed);
     if has_changed {
         let id = new();
-        drawn.set(ID, id.clone());
+        volatile_changes.set(ID, id.clone());
         id
     } else {
-        drawn.draw(ID, new)
+        volatile_changes.get_or_generate(ID, new)
     }
 }
 
@@ -65,12 +65,14 @@ fn checksum(view: &StateView, instance: &Instance, config: &Config) -> String {
 }
 
 /// Creates a VM's CD, if it has a disk for that. `state` is the VM's state directory. A running VM keeps the current CD
-/// until it restarts, and one that resumes with its memory must find the same CD (`keeps`).
+/// until it restarts, and one that resumes with its memory must find the same CD (`keeps_cd`).
 pub(super) async fn disks(
     ctx: &Context,
     view: &StateView,
     instance: &Instance,
-    (config, id, keeps): (&Config, &str, bool),
+    config: &Config,
+    id: &str,
+    keeps_cd: bool,
     state: &Path,
 ) -> Result<Vec<Disk>, StepError> {
     let is_cd = |device: &Device| matches!(device, Device::Drive(drive) if drive.is_for_cloud_init());
@@ -92,7 +94,7 @@ pub(super) async fn disks(
     let source = directory.join(FILE);
     let volume = NodeMetadata { cluster: ctx.cluster.clone(), pools: ctx.pools.clone(), opened: Some(directory) };
     let present = volume.note(instance.id, FILE).await.ok().flatten();
-    if !present.is_some_and(|present| keeps || present == image) {
+    if !present.is_some_and(|present| keeps_cd || present == image) {
         volume.set_note(instance.id, FILE, image).await.map_err(|error| error.to_string())?;
     }
     let disk = |device| Disk { device, source: source.clone(), readonly: true, medium: Medium::Cd, ..Disk::default() };
@@ -116,9 +118,9 @@ mod tests {
         let mut identified = |change: &dyn Fn(&mut Instance)| {
             change(&mut instance);
             let config = instance.spec.config.clone();
-            let mut drawn = Drawn::new(&instance);
-            let id = identify(&view, &config, &mut drawn);
-            let changes = drawn.into_changes();
+            let mut volatile_changes = VolatileChanges::new(&instance);
+            let id = identify(&view, &config, &mut volatile_changes);
+            let changes = volatile_changes.into_changes();
             instance.spec.config.extend(changes.into_iter().filter_map(|(key, value)| Some((key, value?))));
             id
         };

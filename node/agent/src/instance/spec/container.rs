@@ -1,4 +1,4 @@
-//! The container parts of a guest's specification: its root, and the numbers of the host that its users are.
+//! The container parts of a guest's specification: its root file system and its ID map.
 //!
 //! ```text
 //!   files on disk have the guest's ids    if the file system can translate them when it is mounted
@@ -19,7 +19,7 @@ use basalt_step::StepError;
 use basalt_storage::{Root, shift};
 
 use crate::instance::id_map::{self, IdMapOptions};
-use crate::volatile::Drawn;
+use crate::volatile::VolatileChanges;
 use crate::{Agent, Context};
 
 /// Rules against the four calls that create a Btrfs subvolume or snapshot. They fail as on any other file system, where
@@ -31,7 +31,7 @@ ioctl errno 25 [1,0x9417,SCMP_CMP_MASKED_EQ,0xffff]
 ioctl errno 25 [1,0x9418,SCMP_CMP_MASKED_EQ,0xffff]
 ";
 
-/// The root of a container, and the ids for it.
+/// The root file system and ID map chosen for a container.
 pub(super) struct Chosen {
     root: Root,
     /// `None` for a privileged container.
@@ -39,17 +39,17 @@ pub(super) struct Chosen {
     runs: bool,
 }
 
-/// Chooses the container's ids. They must be recorded before anything is built with them. `running` is its guest, if that
+/// Chooses the container's ID map, which must be recorded before it is used. `running` is the guest's status, if it
 /// runs.
 pub(super) async fn choose(
     agent: &Agent,
     view: &StateView,
     config: &Config,
-    drawn: &mut Drawn<'_>,
+    volatile_changes: &mut VolatileChanges<'_>,
     running: Option<&GuestStatus>,
 ) -> Result<Chosen, StepError> {
     let ctx = &agent.ctx;
-    let instance = drawn.instance;
+    let instance = volatile_changes.instance;
     let pool = layout::root(view, instance)?.pool;
     let root = ctx.pools.get(&pool)?.volumes.open(instance.id.into()).await?.ok_or("its root volume is missing")?;
     let root = root.root().ok_or("its root volume contains no file system")?;
@@ -59,7 +59,7 @@ pub(super) async fn choose(
     if !root.idmap_mounts && has_privilege.is_some_and(|has| has != wants_privilege) {
         may_change_owners(config)?;
     }
-    // A running guest stays as it is, and so do the devices that it has by its privilege.
+    // A running guest keeps its privilege, and the devices that depend on it.
     if has_privilege.unwrap_or(wants_privilege) {
         return Ok(Chosen { root, ids: None, runs });
     }
@@ -75,13 +75,13 @@ pub(super) async fn choose(
             may_change_owners(config)?;
         }
     }
-    drawn.set(keys::VOLATILE_IDMAP_BASE.name(), ids.base.to_string());
-    drawn.set(keys::VOLATILE_IDMAP_SIZE.name(), ids.size.to_string());
+    volatile_changes.set(keys::VOLATILE_IDMAP_BASE.name(), ids.base.to_string());
+    volatile_changes.set(keys::VOLATILE_IDMAP_SIZE.name(), ids.size.to_string());
     Ok(Chosen { root, ids: Some(ids), runs })
 }
 
-/// Refuses to start a container with keys that its project forbids. One that `keeps_running` loses them instead, so that it
-/// follows other changes, and does not gain them by rebooting.
+/// Refuses to start a container with keys that its project forbids. If it `keeps_running`, the keys are removed from
+/// `config` instead, so that other changes still apply and a reboot does not activate the keys.
 pub(super) fn confine(
     view: &StateView,
     instance: &Instance,
@@ -106,10 +106,10 @@ pub(super) async fn build(
     chosen: Chosen,
 ) -> Result<Container, StepError> {
     let syscalls = syscalls(config, forbids_subvolumes(view, instance, config))?;
-    let (root, id_map) = own_files(ctx, instance, config, chosen).await?;
+    let (root, id_map) = shift_root_files(ctx, instance, config, chosen).await?;
     let mut host_ids = keys::RAW_IDMAP.of(config).unwrap_or_default();
-    // A running guest keeps its range, even if it now asks for some of these numbers as the host's: the kernel would refuse
-    // both together when the guest reboots by itself.
+    // A running guest keeps its range, so drop `raw.idmap` entries that overlap it: the kernel would refuse the
+    // overlapping map when the guest reboots itself.
     host_ids.retain(|ids| id_map.is_none_or(|own| !id_map::has(own, ids)));
     let low_level = LowLevel {
         host_ids,
@@ -171,15 +171,15 @@ fn syscalls(config: &Config, forbids_subvolumes: bool) -> Result<Syscalls, StepE
 }
 
 /// Changes the ownership of the root's files to match the container's ids, and returns the ids in effect.
-async fn own_files(
+async fn shift_root_files(
     ctx: &Context,
     instance: &Instance,
     config: &Config,
     Chosen { root, ids, runs }: Chosen,
 ) -> Result<(RootFs, Option<IdMap>), StepError> {
     let path = root.path;
-    // A pool may have got id-mapped mounts after the files were changed, with a new release of its file system.
-    let shifted = ids.filter(|_| !root.idmap_mounts);
+    // An upgrade of the file system may have added id-mapped mounts since the files were shifted.
+    let shifted = if root.idmap_mounts { None } else { ids };
     let held =
         shift::current(&path).await?.map(|map| (map.base != 0).then_some(IdMap { base: map.base, size: map.size }));
     if held == Some(shifted) {
@@ -189,7 +189,7 @@ async fn own_files(
     if runs && let Some(held) = held {
         return Ok((RootFs { path, shifted: held }, held));
     }
-    let _held = ctx.pools.lock(instance.id).write().await;
+    let _guard = ctx.pools.lock(instance.id).write().await;
     match shifted {
         Some(map) => shift::shift(&path, map.base, map.size).await?,
         None => shift::unshift(&path).await?,
@@ -197,8 +197,8 @@ async fn own_files(
     Ok((RootFs { path, shifted }, ids))
 }
 
-/// Whether the next start may give the files other owners on disk. Also asked while the guest runs: a restart must not stop
-/// one that could not start again.
+/// Checks that the next start may change the files' owners on disk. Also checked while the guest runs: a restart must
+/// not stop a guest that could not start again.
 fn may_change_owners(config: &Config) -> Result<(), StepError> {
     if keys::SECURITY_PROTECTION_SHIFT.of(config) {
         Err(StepError::Refused(format!(
@@ -210,7 +210,7 @@ fn may_change_owners(config: &Config) -> Result<(), StepError> {
     }
 }
 
-/// Whether the root of a running guest is that of the host; `None` if the guest has just ended.
+/// Whether a running guest shares the host's user namespace; `None` if the guest has just stopped.
 fn is_privileged(guest: &GuestStatus) -> Option<bool> {
     let users = |process: &str| fs::read_link(format!("/proc/{process}/ns/user")).ok();
     let own = users(&guest.pid?.to_string())?;

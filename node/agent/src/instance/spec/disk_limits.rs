@@ -1,5 +1,5 @@
-//! Limits on the disks of a container. It uses directories of the host, and the kernel limits its use of the whole disks
-//! that these lie on.
+//! I/O limits of a container. Its disks are host directories, and the kernel applies limits to the block devices behind
+//! them.
 
 use std::collections::BTreeMap;
 use std::io::ErrorKind;
@@ -22,7 +22,7 @@ pub(super) fn can_throttle() -> bool {
     fs::exists("/sys/fs/cgroup/cgroup.controllers")
 }
 
-/// Returns the limits by disk of the host. `root` is its root directory, and `disks` are those it gets.
+/// Returns the limits by host block device. `root` is the container's root directory, and `disks` are its other disks.
 ///
 /// # Errors
 /// Names a device that does not lie on a disk.
@@ -41,7 +41,7 @@ pub(super) fn by_disk(
         }
         let parsed = device::parse(&properties).ok();
         let pool = parsed.as_ref().and_then(|device| view.pools.get(pool(device)?));
-        // The kernel does not know for whom ZFS reads and writes. Only saved data brings such a limit along.
+        // The kernel cannot attribute ZFS I/O to a cgroup. Only previously stored configurations have such a limit.
         if pool.is_some_and(|pool| pool.kind == PoolKind::Zfs) {
             continue;
         }
@@ -61,7 +61,7 @@ pub(super) fn by_disk(
         };
         match disks_of(directory) {
             Ok(disks) => disks.into_iter().for_each(|disk| found.entry(disk).or_default().push(limits)),
-            // The engine names the source.
+            // The engine reports the missing source.
             Err(error) if error.kind() == ErrorKind::NotFound => {}
             Err(error) => {
                 let keys = [LIMITS_MAX, LIMITS_READ, LIMITS_WRITE];

@@ -1,6 +1,6 @@
-//! Owners of files in storage volumes. Where the file system has no id-mapped mounts, as with zfs-fuse, they are changed on
-//! disk, for the guest that uses the volume. Several guests can share such a volume only with the same ids. If the file
-//! system gets id-mapped mounts later, with an update, the files get back the owners that guests see.
+//! Owners of files in storage volumes. If the file system has no id-mapped mounts, as with zfs-fuse, the owners are
+//! shifted on disk for the guest that uses the volume. Guests can share such a volume only if they have the same ID
+//! map. If an upgrade adds id-mapped mounts, the shift is undone.
 
 use basalt_driver::IdMap;
 use basalt_model::instance::{Instance, Kind};
@@ -25,15 +25,15 @@ pub(super) async fn own(
 ) -> MissingDevices {
     let mut missing = MissingDevices::new();
     for Files { device, volume, root } in all {
-        let ids = ids.filter(|_| !root.idmap_mounts);
-        if let Err(error) = give(ctx, view, instance, ids, volume, &root).await {
+        let ids = if root.idmap_mounts { None } else { ids };
+        if let Err(error) = shift_volume(ctx, view, instance, ids, volume, &root).await {
             missing.push((device.clone(), error.of_device(&device)));
         }
     }
     missing
 }
 
-async fn give(
+async fn shift_volume(
     ctx: &Context,
     view: &StateView,
     instance: &Instance,
@@ -44,12 +44,13 @@ async fn give(
     if current(root).await? == Some(ids) {
         return Ok(());
     }
-    let _held = ctx.pools.lock(volume).write().await;
-    // Somebody else may have been faster.
+    let _guard = ctx.pools.lock(volume).write().await;
+    // Check again under the lock: another task may have shifted the files.
     match current(root).await? {
         Some(held) if held == ids => return Ok(()),
         Some(held) if !root.idmap_mounts => check(view, instance, volume, held)?,
-        // No guest that runs needs them, as the host has booted since. What was interrupted has to be finished.
+        // With new id-mapped mounts, the host has rebooted, so no guest needs the old owners. A partial shift must
+        // finish.
         Some(_) | None => {}
     }
     match ids {
@@ -59,17 +60,16 @@ async fn give(
     Ok(())
 }
 
-/// Returns the guest's ids that the files have on disk, where `None` stands for the host's; or nothing if they have partly
-/// others.
+/// Returns the shift on disk: `Some(None)` if the files are not shifted, and `None` if a shift was interrupted.
 async fn current(root: &Root) -> Result<Option<Option<IdMap>>, StepError> {
     let map = shift::current(&root.path).await?;
     Ok(map.map(|map| (map.base != 0).then_some(IdMap { base: map.base, size: map.size })))
 }
 
-/// Refuses to take the files from another instance that runs, or is about to.
+/// Refuses to change the owners while another instance that runs, or is about to, needs the current ones.
 fn check(state: &ClusterState, instance: &Instance, volume: VolumeId, held: Option<IdMap>) -> Result<(), StepError> {
     let volume = state.volumes.get(&volume).ok_or("the storage volume no longer exists")?;
-    let owns = |user: &&Instance| user.id != instance.id && user.may_run() && needs(state, user, held);
+    let owns = |user: &&Instance| user.id != instance.id && user.may_run() && needs_id_map(state, user, held);
     match state.instances_with(volume).find(owns) {
         Some(owner) => Err(StepError::Refused(format!(
             "the files of storage volume {} belong to the IDs of instance {}, and storage pool {} cannot translate them: \
@@ -81,12 +81,12 @@ fn check(state: &ClusterState, instance: &Instance, volume: VolumeId, held: Opti
 }
 
 /// Whether the guest of an instance needs these ids on disk. One that was never started has no ids yet.
-fn needs(state: &ClusterState, user: &Instance, ids: Option<IdMap>) -> bool {
+fn needs_id_map(state: &ClusterState, user: &Instance, ids: Option<IdMap>) -> bool {
     let config = state.expanded_config(&user.project, &user.spec);
-    let has_those_of_host = user.spec.kind == Kind::VirtualMachine || SECURITY_PRIVILEGED.of(&config);
+    let uses_host_ids = user.spec.kind == Kind::VirtualMachine || SECURITY_PRIVILEGED.of(&config);
     match ids {
-        None => has_those_of_host,
-        Some(_) => !has_those_of_host && id_map::recorded(user) == ids,
+        None => uses_host_ids,
+        Some(_) => !uses_host_ids && id_map::recorded(user) == ids,
     }
 }
 

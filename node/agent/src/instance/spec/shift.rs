@@ -11,8 +11,8 @@ use basalt_storage::idmap_mounts;
 
 use crate::device::MissingDevices;
 
-/// Takes those out of `disks` that an unprivileged container cannot have. The reasons name the directory whose file system is
-/// in the way.
+/// Removes from `disks` those that cannot be shifted. Each returned error names the directory whose file system lacks
+/// id-mapped mounts.
 pub(super) fn take_refused(disks: &mut Vec<Disk>) -> MissingDevices {
     let refused: MissingDevices =
         disks.iter().filter_map(|disk| Some((disk.device.clone(), check(disk).err()?))).collect();
@@ -26,11 +26,11 @@ fn check(disk: &Disk) -> Result<(), StepError> {
     }
     let mounts = fs::read_to_string("/proc/self/mountinfo").unwrap_or_default();
     let device = &disk.device;
-    let hint = match obstacle(disk, &mounts) {
+    let hint = match find_unshiftable_mount(disk, &mounts) {
         Ok(None) => return Ok(()),
         Ok(Some(directory)) if directory == disk.source => "use raw.idmap instead".to_owned(),
         Ok(Some(directory)) => format!("exclude {} with {RECURSIVE}=false", directory.display()),
-        // The engine names the source.
+        // The engine reports the missing source.
         Err(error) if error.kind() == ErrorKind::NotFound => return Ok(()),
         Err(error) => return Err(StepError::Host(format!("device {device}: {}: {error}", disk.source.display()))),
     };
@@ -39,7 +39,7 @@ fn check(disk: &Disk) -> Result<(), StepError> {
 }
 
 /// Finds a directory of the disk whose file system cannot translate owners.
-fn obstacle(disk: &Disk, mounts: &str) -> io::Result<Option<PathBuf>> {
+fn find_unshiftable_mount(disk: &Disk, mounts: &str) -> io::Result<Option<PathBuf>> {
     if !idmap_mounts(&disk.source)? {
         return Ok(Some(disk.source.clone()));
     }

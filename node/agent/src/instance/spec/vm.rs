@@ -7,7 +7,7 @@ use basalt_model::device::{self, Device, DiskIo, DiskLimits, NicBus, Passthrough
 use basalt_model::instance::{Config, Instance};
 use basalt_model::keys::instance as keys;
 use basalt_model::keys::parse::is_true;
-use basalt_model::limit::{Cpu, most_processors};
+use basalt_model::limit::{Cpu, max_processors};
 use basalt_model::{ClusterState, microvm};
 use basalt_step::StepError;
 use uuid::Uuid;
@@ -18,19 +18,16 @@ use crate::instance::templates;
 /// Images look for the CD with the agent by the name of its device.
 const AGENT_CD: &str = "agent";
 
-/// What was drawn for a VM, or follows from its limits.
+/// Values that were generated for a VM or derived from its limits.
 pub(super) struct Chosen {
     pub(super) processors: u32,
     pub(super) vsock_id: u32,
     pub(super) generation_id: Uuid,
 }
 
-/// Returns how many processors `limits.cpu` gives a VM on a host with `cpus`.
-///
-/// # Errors
-/// They are too many for this host.
+/// Returns the number of vCPUs for `limits.cpu` on a host with `cpus`. Fails if that is too many for this host.
 pub(super) fn processors(limit: Option<&Cpu>, cpus: u32) -> Result<u32, StepError> {
-    let most = most_processors(cpus);
+    let most = max_processors(cpus);
     match limit {
         None => Ok(1),
         Some(Cpu::Set(set)) => Ok(u32::try_from(set.len()).unwrap_or(u32::MAX)),
@@ -96,23 +93,23 @@ pub(super) fn build(
     }
 }
 
-/// Returns the limits on its disks, by device. The root disk counts as `root`.
+/// Returns the VM's disk limits, by device. The root disk is keyed as `root`.
 fn disk_limits(view: &ClusterState, instance: &Instance) -> BTreeMap<String, DiskLimits> {
     by_device(view, instance, |properties| Some(DiskLimits::of(properties)).filter(|limits| !limits.is_none()))
 }
 
-/// Returns how it is connected to its disks, by device, if not in the usual way. The root disk counts as `root`.
+/// Returns the non-default I/O settings of the VM's disks, by device. The root disk is keyed as `root`.
 fn disk_io(view: &ClusterState, instance: &Instance) -> BTreeMap<String, DiskIo> {
     by_device(view, instance, |properties| Some(DiskIo::of(properties)).filter(|io| *io != DiskIo::default()))
 }
 
-/// Returns what it sees its interfaces as, by device, if not as virtio.
+/// Returns the bus of each interface that is not virtio, by device.
 fn nic_buses(view: &ClusterState, instance: &Instance) -> BTreeMap<String, NicBus> {
     by_device(view, instance, |properties| Some(NicBus::of(properties)).filter(|bus| *bus != NicBus::default()))
 }
 
-/// Returns the device that is the CD with its agent. If its image needs one, it gets that without asking, unless the name is
-/// taken.
+/// Returns the name of the device that is the guest agent's CD. One is added if the image requires it, unless its name
+/// is taken.
 fn agent_cd(view: &ClusterState, instance: &Instance, config: &Config) -> Option<String> {
     let devices = view.parsed_devices(&instance.project, &instance.spec);
     let given = devices.iter().find(|(_, device)| matches!(device, Device::Drive(drive) if drive.is_for_agent()));
@@ -121,7 +118,7 @@ fn agent_cd(view: &ClusterState, instance: &Instance, config: &Config) -> Option
     given.map(|(name, _)| name.clone()).or_else(|| (is_needed && is_free).then(|| AGENT_CD.to_owned()))
 }
 
-/// Returns the hardware that it takes from its member, by device.
+/// Returns the host hardware that is passed through to the VM, by device.
 fn passthrough(view: &ClusterState, instance: &Instance) -> BTreeMap<String, Passthrough> {
     by_device(view, instance, |properties| match device::parse(properties) {
         Ok(Device::Passthrough(hardware)) => Some(hardware),
@@ -129,7 +126,7 @@ fn passthrough(view: &ClusterState, instance: &Instance) -> BTreeMap<String, Pas
     })
 }
 
-/// Returns the device that is its TPM. Profiles may have several, which are one and the same.
+/// Returns the name of the TPM device. If profiles define several, the VM still gets only one.
 fn tpm(view: &ClusterState, instance: &Instance) -> Option<String> {
     let devices = view.parsed_devices(&instance.project, &instance.spec);
     devices.into_iter().find(|(_, device)| *device == Device::Tpm).map(|(name, _)| name)

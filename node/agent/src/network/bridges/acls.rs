@@ -67,8 +67,8 @@ impl Acls {
         self.applied().get(&network.name).is_some_and(|applied| **applied == *wanted)
     }
 
-    /// Whether these interfaces have the rules on a network that they should have.
-    fn cover(&self, view: &StateView, network: &Network, interfaces: &[Interface<'_>]) -> bool {
+    /// Whether the applied ACL rules of these interfaces on a network are up to date.
+    fn are_current_for(&self, view: &StateView, network: &Network, interfaces: &[Interface<'_>]) -> bool {
         let wanted = self.with_policies(view, network, |policies| policies.of_interfaces(interfaces));
         let Some(applied) = self.applied().get(&network.name).cloned() else { return wanted.is_empty() };
         applied.interfaces.iter().filter(|nic| interfaces.iter().any(|own| own.port == nic.port)).eq(&wanted)
@@ -82,19 +82,19 @@ pub(super) fn interfaces_here(view: &StateView, me: NodeId) -> Vec<Interface<'_>
 
 impl Networks {
     /// Makes sure that the ACLs of an instance's interfaces are in effect, including those of their networks.
-    pub(crate) async fn guard(&self, ctx: &Context, view: &StateView, instance: &Instance) -> Result<(), String> {
+    pub(crate) async fn apply_acls(&self, ctx: &Context, view: &StateView, instance: &Instance) -> Result<(), String> {
         if !ctx.host_network {
             return Ok(());
         }
         let interfaces = filter::interfaces(view, instance);
         for network in defined_bridges(view) {
             let is_used = interfaces.iter().any(|interface| interface.network.is(network));
-            if !is_used || self.acls.cover(view, network, &interfaces) {
+            if !is_used || self.acls.are_current_for(view, network, &interfaces) {
                 continue;
             }
-            let _one = self.acls.loading.lock().await;
-            // All instances of a profile come here at once, and the first loads the rules for all.
-            if !self.acls.cover(view, network, &interfaces) {
+            let _loading = self.acls.loading.lock().await;
+            // After a profile change, all its instances arrive here at once, and the first loads the rules for all.
+            if !self.acls.are_current_for(view, network, &interfaces) {
                 self.load_acls(ctx, network).await.map_err(|why| format!("network {}: {why}", network.name))?;
             }
         }
@@ -103,7 +103,7 @@ impl Networks {
 
     /// Brings the ACLs of a bridge to the latest state, and repairs what other programs have changed.
     pub(super) async fn ensure_acls(&self, ctx: &Context, network: &Network) -> Result<(), String> {
-        let _one = self.acls.loading.lock().await;
+        let _loading = self.acls.loading.lock().await;
         self.load_acls(ctx, network).await
     }
 
@@ -114,7 +114,7 @@ impl Networks {
             if self.acls.are_applied(network, &wanted) {
                 continue;
             }
-            let _one = self.acls.loading.lock().await;
+            let _loading = self.acls.loading.lock().await;
             // A guest or a pass may have loaded them meanwhile.
             if !self.acls.are_applied(network, &wanted) {
                 // A failure is logged, and the next pass tries again.

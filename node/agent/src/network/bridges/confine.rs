@@ -1,4 +1,5 @@
-//! Keeps the guests of restricted projects on this host's bridges from members, management networks and other projects.
+//! Isolates the guests of restricted projects on this host's bridges from members, management networks and other
+//! projects.
 //!
 //! A guest is admitted before it starts, gets a new interface, or arrives by live migration. All other changes, such as
 //! new guests of its project on other members, follow in the background.
@@ -34,7 +35,7 @@ use policy::Reserved;
 /// meanwhile, and it takes longer with every guest.
 const REPAIR_INTERVAL: Duration = Duration::from_secs(600);
 
-/// The confinement that this host has.
+/// State of the confinement rules on this host.
 #[derive(Debug)]
 pub(super) struct Enforcement {
     confiner: Confiner,
@@ -46,7 +47,7 @@ pub(super) struct Enforcement {
     repaired: Option<Instant>,
 }
 
-/// The work for confinement that no start waits for.
+/// Background maintenance of confinement, which never delays a guest's start.
 #[derive(Debug)]
 pub(crate) struct Upkeep {
     /// Locked before the enforcement.
@@ -70,7 +71,7 @@ impl Upkeep {
         }
     }
 
-    /// Records whether the changes of other programs are reported from now on.
+    /// Records whether firewall changes by other programs are being monitored.
     pub(crate) fn set_firewall_watched(&self, is_watched: bool) {
         self.note_firewall_change(ForeignChange::Possible);
         self.is_firewall_watched.store(is_watched, Ordering::SeqCst);
@@ -104,7 +105,7 @@ impl Networks {
         let mut enforcement = self.enforcement.lock().await;
         let mut outcome = enforcement.apply(ctx, check).await;
         if check == Check::Everything {
-            // Also after a failure: the guests that run need their filters back.
+            // Repair even after a failure: running guests need their filters back.
             outcome = outcome.and(enforcement.repair(self.upkeep.take_firewall_change()).await);
         }
         if let Err(why) = outcome {
@@ -152,7 +153,7 @@ impl Networks {
         }
     }
 
-    /// Brings the name servers to the policy, and then has the firewall send the queries to them.
+    /// Updates the name servers to match the policy, then redirects DNS queries to them in the firewall.
     async fn serve_names(&self, ctx: &Context, check: Check) {
         let mut resolvers = self.upkeep.resolvers.lock().await;
         let policy = self.enforcement.lock().await.planner.policy().clone();
@@ -174,7 +175,7 @@ impl Networks {
     }
 
     async fn save_confinement(&self) {
-        let _one = self.upkeep.saving.lock().await;
+        let _saving = self.upkeep.saving.lock().await;
         let unsaved = self.enforcement.lock().await.confiner.take_unsaved();
         if let Some(tables) = unsaved
             && let Err(error) = tables.save().await
@@ -188,7 +189,7 @@ impl Networks {
     async fn serve_reserved(&self, ctx: &Context, bridges: BTreeSet<NetworkName>) {
         let view = ctx.cluster.view();
         for network in defined_bridges(&view) {
-            if bridges.contains(&network.name) && self.works(&network.name) {
+            if bridges.contains(&network.name) && self.is_usable(&network.name) {
                 // A failure is logged, and the next pass tries again.
                 let _ = self.update(ctx, &view, network).await;
             }
@@ -212,7 +213,7 @@ impl Enforcement {
         self.is_applied = false;
         let view = ctx.cluster.view();
         self.planner.read(&view, ctx.me);
-        for network in defined_bridges(&view).filter(|network| interfaces::leases_freely(network)) {
+        for network in defined_bridges(&view).filter(|network| interfaces::uses_dynamic_leases(network)) {
             self.reserve(network).await;
         }
         self.confiner.enforce(self.planner.policy(), check).await.map_err(|error| chain(&error))?;
@@ -280,7 +281,7 @@ fn address_pool(network: &Network, guests: &[&Guest]) -> Option<AddressPool> {
     Some(AddressPool { subnet, ranges, taken })
 }
 
-/// Returns the interfaces here that need a reserved address on a bridge, with the one that each asks for.
+/// Returns the local interfaces that need a reserved address on a bridge, each with its requested address, if any.
 fn requests(network: &Network, guests: &[&Guest]) -> BTreeMap<HwAddr, Option<Ipv4Addr>> {
     let mut requests = BTreeMap::new();
     for guest in guests.iter().filter(|guest| guest.is_here && !guest.is_down) {

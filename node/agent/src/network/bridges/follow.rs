@@ -12,10 +12,10 @@ use super::spec::{is_down, names, wanted};
 use super::{Networks, defined_bridges};
 use crate::Context;
 
-/// The member of each guest interface, by network, as the forwarding entries of this host last had it.
-pub(super) type Known = BTreeMap<NetworkName, Places>;
+/// The member of each guest interface, by network, at the last update of this host's forwarding entries.
+pub(super) type GuestLocations = BTreeMap<NetworkName, Locations>;
 
-type Places = BTreeMap<HwAddr, NodeId>;
+type Locations = BTreeMap<HwAddr, NodeId>;
 
 impl Networks {
     /// Brings leases, tunnels and names of the existing bridges to the latest state.
@@ -28,7 +28,7 @@ impl Networks {
         let _ = self.follow_targets(&view, ctx.me, &interfaces, &mut *self.forwards.lock().await).await;
         for network in defined_bridges(&view) {
             let Ok(wanted) = wanted(network, &view, ctx.me) else { continue };
-            let differs = self.made().get(&network.name).is_some_and(|(made, _)| *made != wanted);
+            let differs = self.applied_specs().get(&network.name).is_some_and(|(made, _)| *made != wanted);
             if differs {
                 // A failure is logged, and the next pass tries again.
                 let _ = self.update(ctx, &view, network).await;
@@ -43,17 +43,20 @@ impl Networks {
         self.follow_acls(ctx, &view, &interfaces).await;
     }
 
-    /// Tells the bridges that span the cluster the members, addresses and names of its guests.
-    pub(super) async fn follow_guests(&self, ctx: &Context, known: &mut Known) {
+    /// Updates the bridges that span the cluster with the locations, addresses and names of all guests.
+    pub(super) async fn follow_guests(&self, ctx: &Context, known: &mut GuestLocations) {
         let view = ctx.cluster.view();
         let all = port::spanning(&view);
         known.retain(|name, _| defined_bridges(&view).any(|network| network.name == *name && network.spans()));
         for network in defined_bridges(&view).filter(|network| network.spans()) {
-            let made =
-                self.made().get(&network.name).filter(|(_, error)| error.is_none()).map(|(spec, _)| spec.clone());
+            let made = self
+                .applied_specs()
+                .get(&network.name)
+                .filter(|(_, error)| error.is_none())
+                .map(|(spec, _)| spec.clone());
             let Some(spec) = made else { continue };
             let ports: Vec<&Port<'_>> = all.iter().filter(|port| port.network.is(network)).collect();
-            let placed = self.follow_places(&spec, &ports, known.get(&network.name)).await;
+            let placed = self.update_locations(&spec, &ports, known.get(&network.name)).await;
             let placed = placed.map(|places| drop(known.insert(network.name.clone(), places)));
             let assignments: Vec<Assignment> = ports.iter().copied().filter_map(assignment).collect();
             let assigned = self.host.ensure_assignments(&spec, &assignments).await;
@@ -68,14 +71,15 @@ impl Networks {
         }
     }
 
-    /// Makes traffic follow the guests that have moved, even if they send nothing. Without `before`, any may have.
-    async fn follow_places(
+    /// Drops the forwarding entries of guests that have moved, so that traffic reaches them even if they send nothing.
+    /// Without `before`, all guests count as moved.
+    async fn update_locations(
         &self,
         spec: &BridgeSpec,
         ports: &[&Port<'_>],
-        before: Option<&Places>,
-    ) -> Result<Places, Error> {
-        let now: Places = ports.iter().copied().filter_map(place).collect();
+        before: Option<&Locations>,
+    ) -> Result<Locations, Error> {
+        let now: Locations = ports.iter().copied().filter_map(place).collect();
         let has_moved = |(mac, node): &(&HwAddr, &NodeId)| {
             before.is_none_or(|before| before.get(*mac).is_some_and(|then| then != *node))
         };

@@ -16,7 +16,7 @@ use crate::Context;
 use crate::network::acl;
 use crate::network::filter::Interface;
 
-/// What this host was last asked to apply; `None` to have it checked again.
+/// The settings that were last applied; `None` forces them to be applied again.
 #[derive(Debug, Default)]
 pub(super) struct Applied {
     relay: Option<Relay>,
@@ -32,10 +32,8 @@ impl Networks {
         self.follow_targets(&view, ctx.me, &interfaces_here(&view, ctx.me), &mut applied).await
     }
 
-    /// Brings the relay and the ports of the targets to this state. After a failure, the next pass tries again.
-    ///
-    /// # Errors
-    /// Why forwards cannot reach other members.
+    /// Updates the relay and the hairpin ports of forward targets. An error means that forwards cannot reach other
+    /// members; the next pass tries again.
     pub(super) async fn follow_targets(
         &self,
         view: &StateView,
@@ -63,10 +61,8 @@ impl Networks {
         self.host.enable_hairpins(&hairpins).await
     }
 
-    /// Returns the members that are online, but do not answer through the tunnels of the networks.
-    ///
-    /// # Errors
-    /// Why this host cannot send test packets.
+    /// Returns the members that are online, but do not answer through the tunnels of the networks. Fails if this host
+    /// cannot send test packets.
     pub async fn unreachable_members(&self, view: &StateView, me: NodeId) -> Result<BTreeSet<NodeId>, String> {
         let peers = view.members.keys().filter(|id| **id != me && view.online(**id)).map(|id| id.0);
         let silent = self.host.silent_peers(me.0, peers.collect()).await.map_err(|error| chain(&error))?;

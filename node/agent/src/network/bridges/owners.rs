@@ -8,14 +8,14 @@ use basalt_net::{HwAddr, IfName};
 
 use super::Networks;
 
-/// Addresses without an owner that are remembered for each bridge.
+/// Maximum number of unassigned addresses that are remembered for each bridge.
 const MAX_UNUSED: usize = 4096;
 
 /// The interface that each address of a bridge belongs to, or last belonged to.
 pub(super) type Owners = BTreeMap<IpAddr, HwAddr>;
 
 impl Networks {
-    /// Announces those of the `current` addresses of a bridge that had another owner before.
+    /// Announces each `current` address of a bridge that previously belonged to another interface.
     pub(super) async fn follow_owners(&self, bridge: &IfName, current: Owners) {
         let changed = {
             let mut all = self.owners.lock().unwrap_or_else(PoisonError::into_inner);

@@ -1,4 +1,4 @@
-//! Guests whose bridge another program deleted: it comes back without them.
+//! Reattaches guests to a bridge that was recreated after another program deleted it.
 
 use std::collections::BTreeSet;
 
@@ -24,10 +24,10 @@ impl Networks {
     /// Connects running guests to their bridges again.
     pub(super) async fn reconnect(&self, ctx: &Context, view: &StateView) {
         let Ok(links) = self.host.list_links().await else { return };
-        // The engine attaches a new interface before it brings it up, and must be the one that does it.
+        // Skip interfaces that are down: the engine is still creating them, and must attach them itself.
         let loose = links.iter().filter(|link| link.up && link.master.is_none());
         let lost = unplugged(view, ctx.me, &loose.map(|link| link.name.as_str()).collect());
-        // Those of the host come back when its administrator wants.
+        // An unmanaged bridge stays missing until the host's administrator recreates it.
         let exists = |bridge: &IfName| {
             links.iter().any(|link| link.name == bridge.as_str() && link.kind.as_deref() == Some("bridge"))
         };
@@ -54,10 +54,13 @@ fn unplugged(view: &StateView, me: NodeId, loose: &BTreeSet<&str>) -> Vec<Unplug
         return Vec::new();
     }
     let mut found = Vec::new();
-    for instance in view.living_on(me) {
+    for instance in view.undeleted_instances_on(me) {
         for (device, parsed) in view.parsed_devices(&instance.project, &instance.spec) {
             let port = nic::host_interface(instance.id, &device);
-            let Some(nic) = parsed.nic().filter(|_| loose.contains(port.as_str())) else { continue };
+            let Some(nic) = parsed.nic() else { continue };
+            if !loose.contains(port.as_str()) {
+                continue;
+            }
             let bridge = bridge(view, &instance.project, nic).and_then(|bridge| IfName::new(bridge).ok());
             if let Some((port, bridge)) = IfName::new(port).ok().zip(bridge) {
                 found.push(Unplugged { port, bridge, vlans: nic.vlans.clone() });

@@ -1,5 +1,5 @@
-//! Keeps running guests filtered until the firewall is built from the state again. That takes long before the agent has
-//! reached the cluster, and while guests run that the cluster does not know.
+//! Keeps running guests filtered until the firewall is rebuilt from the state. That can take long: the agent may not
+//! have reached the cluster yet, or guests may run that the cluster does not know.
 
 use basalt_runtime::chain;
 
@@ -7,8 +7,8 @@ use super::Networks;
 use crate::device::nic::HOST_PREFIX;
 
 impl Networks {
-    /// Reloads the tables that another program has removed. Unlike a pass over the networks, it loads the ACLs and the
-    /// filters of interfaces before the confinement, whose return reconnects the guests.
+    /// Reloads the tables that another program has removed. Unlike a pass over the networks, it loads the ACLs and
+    /// interface filters before the confinement table, because loading that table lets the guests' traffic pass again.
     pub(crate) async fn restore_tables(&self) {
         // After a boot there are no guests to protect, and the saved rules may be outdated.
         let links = self.host.list_links().await;

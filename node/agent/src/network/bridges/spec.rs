@@ -21,7 +21,7 @@ use crate::network::acl;
 
 /// MTU of a bridge without `bridge.mtu`.
 const MTU: u32 = 1500;
-/// The same with tunnels, which add headers of their own: the value of LXD and Incus.
+/// Default MTU of a bridge with tunnels, which add their own headers: the value of LXD and Incus.
 const MTU_WITH_TUNNELS: u32 = 1400;
 
 /// Shortest lease in seconds that dnsmasq(8) grants.
@@ -62,7 +62,7 @@ fn spec(network: &Network, view: &StateView, me: NodeId) -> Result<BridgeSpec, S
     spec.ipv6_dhcp = bridge::IPV6_DHCP.of(config);
     spec.ipv6_dhcp_stateful = bridge::IPV6_DHCP_STATEFUL.of(config);
     let reached = |net: &IpNet| if net.addr().is_ipv4() { spec.ipv4.is_some() } else { spec.ipv6.is_some() };
-    let to_guests = view.living_on(me).flat_map(|instance| view.bridge_routes(instance));
+    let to_guests = view.undeleted_instances_on(me).flat_map(|instance| view.bridge_routes(instance));
     let to_guests = to_guests.filter(|route| route.bridge.is(network)).map(|route| route.subnet);
     let routes: BTreeSet<IpNet> = network.routes().iter().map(IpNet::trunc).chain(to_guests).filter(reached).collect();
     spec.routes = routes.into_iter().collect();
@@ -105,7 +105,7 @@ fn span(network: &Network, view: &StateView, me: NodeId) -> Span {
     let is_isolated = |port: &port::Port<'_>| port.filter.isolated && port.network.is(network);
     let may_be_isolated = |instance: &&Instance| view.has_device_key(instance, &[nic::SECURITY_PORT_ISOLATION.name()]);
     let here = view
-        .living_on(me)
+        .undeleted_instances_on(me)
         .filter(may_be_isolated)
         .flat_map(|instance| port::addressed(view, instance))
         .filter(is_isolated);
@@ -118,14 +118,14 @@ fn span(network: &Network, view: &StateView, me: NodeId) -> Span {
     span
 }
 
-/// Returns one MAC address for all members if the bridge spans the cluster, or is an uplink: a guest keeps that of its
-/// gateway when it moves, and a logical router that of its next hop when another member becomes its gateway.
+/// Returns one MAC address for all members if the bridge spans the cluster or is an uplink. A guest caches its
+/// gateway's MAC address across a move, and a logical router caches its next hop's when the gateway member changes.
 fn shared_mac(network: &Network, view: &StateView) -> Option<HwAddr> {
     if !network.spans() {
         view.networks.values().filter_map(Network::uplink).find(|uplink| uplink.name == network.name)?;
     }
     let digest = Sha256::new().chain_update(view.cluster_id).chain_update(network.name.as_str()).finalize();
-    // Locally administered, and unlike those of routers.
+    // Locally administered, and distinct from the addresses of logical routers.
     Some(HwAddr([0x06, digest[0], digest[1], digest[2], digest[3], digest[4]]))
 }
 
@@ -161,10 +161,13 @@ fn static_leases(network: &Network, view: &StateView, me: NodeId) -> Vec<StaticL
                 .sort_by_key(|(name, device)| !device.nic().is_some_and(|nic| port::is_primary(instance, name, nic)));
         }
         for (name, device) in devices {
-            // What it sends in a VLAN of its own does not reach the bridge's DHCP server.
+            // Traffic of an interface with its own untagged VLAN does not reach the bridge's DHCP server.
             let Some(nic) = device.nic().filter(|nic| nic.vlans.untagged.is_none()) else { continue };
             let here = view.network_on(&instance.project, nic).is_some_and(|on| on.is(network));
-            let Some(mac) = instance.spec.mac(&name, nic.mac).filter(|_| here) else { continue };
+            if !here {
+                continue;
+            }
+            let Some(mac) = instance.spec.mac(&name, nic.mac) else { continue };
             let hostname = names.take(instance);
             let subdomain = names::subdomain(instance);
             let mut lease = StaticLease { mac: HwAddr(mac.0), ipv4: nic.ipv4, ipv6: nic.ipv6, hostname, subdomain };
@@ -177,7 +180,8 @@ fn static_leases(network: &Network, view: &StateView, me: NodeId) -> Vec<StaticL
             }
             if network.spans() {
                 lease.ipv4 = view.addresses.get(&(instance.id, name)).and_then(|held| held.ipv4);
-                // dnsmasq compares each address with all others when it reloads. Only a restart ends a lease of IPv6.
+                // Omit stopped instances: a dnsmasq reload is quadratic in the number of addresses. IPv6 leases stay,
+                // because only a restart of dnsmasq ends them.
                 if is_down(instance) && lease.ipv6.is_none() {
                     continue;
                 }
@@ -189,8 +193,8 @@ fn static_leases(network: &Network, view: &StateView, me: NodeId) -> Vec<StaticL
     leases
 }
 
-/// Returns the instances here that may have a static lease or hold a name, oldest first. Every start needs the leases, so
-/// the devices of the stopped instances that can have none must not be parsed.
+/// Returns the local instances that may have a static lease or a DNS name, oldest first. Every start needs the leases,
+/// so this avoids parsing the devices of stopped instances that cannot have one.
 fn lease_candidates<'a>(network: &Network, view: &'a StateView, me: NodeId) -> Vec<&'a Instance> {
     let mut instances: Vec<&Instance> = view.assigned_to(me).collect();
     if network.spans() && !bridge::IPV6_DHCP_STATEFUL.of(&network.config) {

@@ -55,7 +55,7 @@ impl Overlay {
 
     /// Publishes the chassis name once the host also has a tunnel endpoint: without one, it could not forward traffic.
     fn notify(&self, facts: &Facts) {
-        let chassis = facts.system_id.clone().filter(|_| facts.encap_ip.is_some() && facts.remote.is_some());
+        let chassis = if facts.encap_ip.is_some() && facts.remote.is_some() { facts.system_id.clone() } else { None };
         self.chassis.send_if_modified(|known| {
             let news = chassis.is_some() && *known != chassis;
             if news {

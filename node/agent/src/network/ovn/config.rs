@@ -58,10 +58,10 @@ impl Ovn {
             wrong("switch", &switch, "not unix: followed by an absolute path");
         }
         let integration_bridge = raw.integration_bridge.unwrap_or_else(|| "br-int".into());
-        if !interface(&integration_bridge) {
+        if !is_interface_name(&integration_bridge) {
             wrong("integration_bridge", &integration_bridge, "not a valid interface name");
         }
-        if let Some(chassis) = raw.chassis.as_ref().filter(|name| !plain(name)) {
+        if let Some(chassis) = raw.chassis.as_ref().filter(|name| !is_chassis_name(name)) {
             wrong("chassis", chassis, "must contain only letters, digits, '-', '_', '.' and ':'");
         }
         if let Some(kind) = raw.encap_type.as_ref().filter(|kind| !matches!(kind.as_str(), "geneve" | "vxlan")) {
@@ -74,7 +74,7 @@ impl Ovn {
                 None
             }
         });
-        if let Some(remotes) = raw.southbound.as_ref().filter(|text| !text.split(',').all(remote)) {
+        if let Some(remotes) = raw.southbound.as_ref().filter(|text| !text.split(',').all(is_remote)) {
             wrong("southbound", remotes, "not a list of remotes such as tcp:10.0.0.1:6642");
         }
         if let Some(datapath) = raw.datapath.as_ref().filter(|kind| !matches!(kind.as_str(), "system" | "netdev")) {
@@ -99,17 +99,17 @@ impl Ovn {
     }
 }
 
-fn interface(name: &str) -> bool {
+fn is_interface_name(name: &str) -> bool {
     !name.is_empty() && name.len() <= 15 && !name.contains(['/', ' ', '\t', '\n']) && name != "." && name != ".."
 }
 
-fn plain(name: &str) -> bool {
+fn is_chassis_name(name: &str) -> bool {
     let fits = |c: char| c.is_ascii_alphanumeric() || matches!(c, '-' | '_' | '.' | ':');
     !name.is_empty() && name.len() <= 64 && name.chars().all(fits)
 }
 
 /// Whether `text` is `tcp:host:port`, `ssl:host:port` or `unix:/path`; IPv6 hosts are in brackets.
-fn remote(text: &str) -> bool {
+fn is_remote(text: &str) -> bool {
     let text = text.trim();
     let Some((kind, rest)) = text.split_once(':') else { return false };
     match kind {

@@ -10,9 +10,9 @@ use tokio::sync::watch;
 use super::Overlay;
 
 /// Time between probes, each of which is a write to the switch's database.
-const PERIOD: Duration = Duration::from_secs(15);
+const PROBE_INTERVAL: Duration = Duration::from_secs(15);
 /// Longer than a restart of the switch.
-const DEADLINE: Duration = Duration::from_secs(10);
+const PROBE_TIMEOUT: Duration = Duration::from_secs(10);
 
 impl Overlay {
     /// Returns why the switch does not work, with the remedy; `None` if it works or is not needed.
@@ -25,7 +25,7 @@ impl Overlay {
         let probing = async {
             loop {
                 self.fault.send_replace(self.probe(cluster).await);
-                tokio::time::sleep(PERIOD).await;
+                tokio::time::sleep(PROBE_INTERVAL).await;
             }
         };
         tokio::select! {
@@ -39,7 +39,7 @@ impl Overlay {
         if !is_chassis || !cluster.view().networks.values().any(|network| network.kind == NetworkKind::Ovn) {
             return None;
         }
-        let error = self.switch.probe(DEADLINE).await.err()?;
+        let error = self.switch.probe(PROBE_TIMEOUT).await.err()?;
         tracing::warn!(error = chain(&error), "the host's switch does not respond");
         let why = "Open vSwitch does not respond, so this member's guests have no connection to OVN networks: run \
                    `systemctl restart openvswitch-switch` there";

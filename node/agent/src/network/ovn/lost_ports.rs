@@ -13,7 +13,7 @@ use super::{Overlay, owner};
 
 /// Part of the switch's database in which losses are detected.
 #[derive(Debug, Default, PartialEq, Eq)]
-struct Seen {
+struct PortSnapshot {
     /// Bridge and logical port of each interface of an instance.
     ports: BTreeMap<String, (Option<String>, String)>,
     /// Interfaces that are administratively down, with their logical ports.
@@ -21,12 +21,12 @@ struct Seen {
     bridges: BTreeSet<String>,
 }
 
-impl Seen {
+impl PortSnapshot {
     fn of(ports: Vec<BoundPort>, bridges: BTreeSet<String>) -> Self {
         let ours: Vec<BoundPort> = ports.into_iter().filter(|port| owner(&port.iface_id).is_some()).collect();
         let off = ours.iter().filter(|port| port.off).map(|port| (port.interface.clone(), port.iface_id.clone()));
         let off = off.collect();
-        Seen {
+        PortSnapshot {
             ports: ours.into_iter().map(|port| (port.interface, (port.bridge, port.iface_id))).collect(),
             off,
             bridges,
@@ -35,11 +35,11 @@ impl Seen {
 
     fn read(tables: &Tables) -> Self {
         let bridges = tables.table("Bridge").values().filter_map(|row| row.get("name")?.as_str().map(str::to_owned));
-        Seen::of(ports(tables), bridges.collect())
+        PortSnapshot::of(ports(tables), bridges.collect())
     }
 
     /// Returns the instances whose ports have disappeared or changed, or have gone down since.
-    fn lost(&self, now: &Seen) -> BTreeSet<InstanceId> {
+    fn lost(&self, now: &PortSnapshot) -> BTreeSet<InstanceId> {
         let gone = self.ports.iter().filter(|(interface, port)| now.ports.get(*interface) != Some(*port));
         let off = now.off.iter().filter(|(interface, _)| !self.off.contains_key(*interface));
         gone.map(|(_, (_, port))| port).chain(off.map(|(_, port)| port)).filter_map(|port| owner(port)).collect()
@@ -52,11 +52,11 @@ impl Overlay {
     /// wake instances, which then find nothing to do.
     pub(crate) async fn watch(&self, wakes: mpsc::Sender<InstanceId>, shutdown: Shutdown) {
         let mut watch = self.switch.watch();
-        let mut before = Seen::default();
+        let mut before = PortSnapshot::default();
         let mut lost = BTreeSet::new();
         loop {
             if let Some(tables) = watch.snapshot() {
-                let now = Seen::read(&tables);
+                let now = PortSnapshot::read(&tables);
                 let mut woken = before.lost(&now);
                 lost.extend(&woken);
                 if !now.bridges.is_subset(&before.bridges) {
@@ -97,7 +97,7 @@ mod tests {
     #[test]
     fn lost_is_what_was_there_and_is_not() {
         let id = |n: u8| InstanceId(uuid::Uuid::from_u128(n.into()));
-        let seen = |ports: Vec<BoundPort>| Seen::of(ports, BTreeSet::new());
+        let seen = |ports: Vec<BoundPort>| PortSnapshot::of(ports, BTreeSet::new());
         let full = || vec![port("a", id(1), Some("br-int")), port("b", id(2), Some("br-int"))];
         let before = seen(full());
         assert_eq!(before.lost(&seen(full())), BTreeSet::new());

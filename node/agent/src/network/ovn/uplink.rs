@@ -26,7 +26,7 @@ const BRIDGE: &str = "bsu";
 /// UDP port of the discard service (RFC 863).
 const DISCARD: u16 = 9;
 /// How long the switch may take to create a bridge.
-const MADE: Duration = Duration::from_secs(10);
+const BRIDGE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Where a network's packets leave this host.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -48,7 +48,7 @@ impl Overlay {
             Err(_) if wanted.is_empty() => return Ok(()),
             Err(error) => return Err(chain(&error)),
         };
-        let by = match datapath(&facts).as_deref() {
+        let datapath_type = match datapath(&facts).as_deref() {
             Some("netdev") => Datapath::Netdev,
             Some(_) | None => Datapath::System,
         };
@@ -57,7 +57,7 @@ impl Overlay {
         let bridges = self.bridges().await?;
         for (name, network) in &wanted {
             let made = match uplink(network, &links, &bridges) {
-                Ok(uplink) => self.lead_out(name, &uplink, by).await,
+                Ok(uplink) => self.connect_uplink(name, &uplink, datapath_type).await,
                 Err(why) => Err(why),
             };
             if made.is_ok() && network.kind == NetworkKind::Bridge {
@@ -65,14 +65,14 @@ impl Overlay {
             }
             failed.extend(made.err().map(|why| format!("network {name}: {why}")));
         }
-        let kept: BTreeSet<String> = wanted.keys().map(|name| own(BRIDGE, name)).collect();
-        let strays: Vec<&String> = bridges.iter().filter(|b| ours(b) && !kept.contains(*b)).collect();
+        let kept: BTreeSet<String> = wanted.keys().map(|name| derived_name(BRIDGE, name)).collect();
+        let strays: Vec<&String> = bridges.iter().filter(|b| is_our_bridge(b) && !kept.contains(*b)).collect();
         if !strays.is_empty()
             && let Ok(fresh) = ctx.cluster.linearizable().await
         {
-            let kept: BTreeSet<String> = self::wanted(&fresh).keys().map(|name| own(BRIDGE, name)).collect();
+            let kept: BTreeSet<String> = self::wanted(&fresh).keys().map(|name| derived_name(BRIDGE, name)).collect();
             for bridge in strays.into_iter().filter(|b| !kept.contains(*b)) {
-                failed.extend(self.take_away(bridge, &facts.mappings).await.err());
+                failed.extend(self.remove_uplink_bridge(bridge, &facts.mappings).await.err());
             }
         }
         if failed.is_empty() { Ok(()) } else { Err(failed.join("; ")) }
@@ -83,34 +83,44 @@ impl Overlay {
     }
 
     async fn bridges(&self) -> Result<BTreeSet<String>, String> {
-        let tables = self.switch.watch().loaded(MADE).await.map_err(|e| chain(&e))?;
+        let tables = self.switch.watch().loaded(BRIDGE_TIMEOUT).await.map_err(|e| chain(&e))?;
         let rows = tables.table("Bridge").values();
         Ok(rows.filter_map(|row| row.get("name").and_then(Datum::as_str).map(str::to_owned)).collect())
     }
 
-    async fn lead_out(&self, network: &NetworkName, uplink: &Uplink, by: Datapath) -> Result<(), String> {
-        let made = || async { self.switch.ensure_bridge(&own(BRIDGE, network), by, MADE).await.map_err(|e| chain(&e)) };
+    async fn connect_uplink(
+        &self,
+        network: &NetworkName,
+        uplink: &Uplink,
+        datapath_type: Datapath,
+    ) -> Result<(), String> {
+        let made = || async {
+            self.switch
+                .ensure_bridge(&derived_name(BRIDGE, network), datapath_type, BRIDGE_TIMEOUT)
+                .await
+                .map_err(|e| chain(&e))
+        };
         let joined = |port: String| async move {
             let id = format!("basalt-uplink-{network}");
-            self.switch.bind_port(&own(BRIDGE, network), &port, &id).await.map_err(|e| chain(&e))
+            self.switch.bind_port(&derived_name(BRIDGE, network), &port, &id).await.map_err(|e| chain(&e))
         };
-        let bridge = own(BRIDGE, network);
+        let bridge = derived_name(BRIDGE, network);
         let mapped = match uplink {
-            Uplink::Switch(there) => there.clone(),
+            Uplink::Switch(existing) => existing.clone(),
             Uplink::Port(port) => {
                 made().await?;
                 joined(port.clone()).await?;
                 self.host.ensure_up(&interface(port)?).await.map_err(|e| chain(&e))?;
                 bridge
             }
-            Uplink::Bridge(there) => {
-                let a = interface(&own("bsa", network))?;
-                let b = interface(&own("bsb", network))?;
+            Uplink::Bridge(existing) => {
+                let a = interface(&derived_name("bsa", network))?;
+                let b = interface(&derived_name("bsb", network))?;
                 self.host.ensure_pair(&a, &b).await.map_err(|e| chain(&e))?;
-                if by == Datapath::Netdev {
-                    self.without_offload(&a).await?;
+                if datapath_type == Datapath::Netdev {
+                    self.disable_offload(&a).await?;
                 }
-                self.host.ensure_port(&interface(there)?, &a, None).await.map_err(|e| chain(&e))?;
+                self.host.ensure_port(&interface(existing)?, &a, None).await.map_err(|e| chain(&e))?;
                 made().await?;
                 joined(b.to_string()).await?;
                 bridge
@@ -121,14 +131,14 @@ impl Overlay {
 
     /// Turns off checksum offload on a link: the switch reads packets of the host's own programs as they were written,
     /// so they must contain their checksums.
-    async fn without_offload(&self, link: &IfName) -> Result<(), String> {
+    async fn disable_offload(&self, link: &IfName) -> Result<(), String> {
         let invocation = Invocation::new("ethtool").args(["-K", link.as_str(), "tx", "off"]);
         self.runner.run(invocation).await.map(drop).map_err(|e| chain(&e))
     }
 
     /// Removes one of our bridges and the link that led to it. The mapping is removed first: OVN must not use a
     /// half-removed bridge.
-    async fn take_away(&self, bridge: &str, mappings: &BTreeMap<String, String>) -> Result<(), String> {
+    async fn remove_uplink_bridge(&self, bridge: &str, mappings: &BTreeMap<String, String>) -> Result<(), String> {
         for (network, _) in mappings.iter().filter(|(_, to)| *to == bridge) {
             self.switch.set_mapping(network, None).await.map_err(|e| chain(&e))?;
         }
@@ -138,7 +148,7 @@ impl Overlay {
     }
 }
 
-/// Returns the networks that are uplinks of others, and those that can be nothing else.
+/// Returns the physical networks, and the bridges that are uplinks of other networks.
 fn wanted(view: &ClusterState) -> BTreeMap<NetworkName, Network> {
     let used: BTreeSet<NetworkName> =
         view.networks.values().filter_map(Network::uplink).map(|uplink| uplink.name).collect();
@@ -150,8 +160,8 @@ fn wanted(view: &ClusterState) -> BTreeMap<NetworkName, Network> {
     view.networks.values().filter(leads).map(|n| (n.name.clone(), n.clone())).collect()
 }
 
-/// Makes the kernel resolve the routers behind a bridge, which learn the bridge's MAC address from the request. OVN never
-/// expires the one that it has learnt, such as that of another member before an upgrade.
+/// Makes the kernel resolve the routers behind a bridge, so that they learn the bridge's MAC address from the request.
+/// OVN never expires a learned address, such as another member's from before an upgrade.
 fn refresh_next_hop(view: &ClusterState, bridge: &NetworkName) {
     let behind = view.networks.values().filter(|network| network.uplink().is_some_and(|uplink| uplink.name == *bridge));
     for router in behind.map(|network| &network.router) {
@@ -185,13 +195,13 @@ fn uplink(network: &Network, links: &[Link], bridges: &BTreeSet<String>) -> Resu
 }
 
 /// Returns a name of at most 13 characters, derived from the network's name.
-fn own(prefix: &str, network: &NetworkName) -> String {
+fn derived_name(prefix: &str, network: &NetworkName) -> String {
     let digest = Sha256::digest(network.as_str());
     let hex: String = digest.iter().take(5).map(|byte| format!("{byte:02x}")).collect();
     format!("{prefix}{hex}")
 }
 
-fn ours(bridge: &str) -> bool {
+fn is_our_bridge(bridge: &str) -> bool {
     bridge.strip_prefix(BRIDGE).is_some_and(|hex| hex.len() == 10 && hex.bytes().all(|b| b.is_ascii_hexdigit()))
 }
 

@@ -100,7 +100,7 @@ impl<'a> Group<'a> {
         let Some(path) = self.file_of(setting) else { return Ok(None) };
         let failed = |error: io::Error| io::Error::new(error.kind(), setting.refusal(&error));
         let old = match fs::read_to_string(&path) {
-            // A kernel without swap has no limit for it, and none to lift. Another one has no weights for disks.
+            // A kernel without swap has no swap limit file, and some kernels have no I/O weights.
             Err(error) if error.kind() == io::ErrorKind::NotFound && setting.is_optional() => return Ok(None),
             read => read.map_err(failed)?.trim().to_owned(),
         };

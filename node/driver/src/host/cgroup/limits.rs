@@ -14,13 +14,13 @@ pub struct Setting {
     pub controller: &'static str,
     pub version: Version,
     pub file: &'static str,
-    /// Its complete content, also where the kernel takes that line by line.
+    /// The file's complete content, even if the kernel accepts it only line by line.
     pub value: String,
 }
 
 impl Setting {
-    /// Whether the value is a weight. The kernel compares the weights of groups that lie side by side, so it is set on
-    /// the group of the whole instance, beside those of the others, and not on the guest's own, beside the monitor's.
+    /// Whether the value is a weight. The kernel compares the weights of sibling groups, so a weight is set on the
+    /// instance's group, whose siblings are other instances, rather than on its `payload` group.
     pub fn is_weight(&self) -> bool {
         [CPU_SHARES.v1, CPU_SHARES.v2].contains(&self.file) || self.is_disk_weight()
     }
@@ -30,7 +30,7 @@ impl Setting {
         DISK_WEIGHTS.iter().any(|(_, _, file)| *file == self.file)
     }
 
-    /// Whether it removes the limit on CPUs with an empty set, which the kernel refuses while the group has processes.
+    /// Whether the setting writes an empty CPU set, which the kernel refuses while the group has processes.
     pub(super) fn empties_cpu_set(&self) -> bool {
         self.file == CPU_SET.v2 && self.value.is_empty()
     }
@@ -46,7 +46,7 @@ impl Setting {
 
     /// Explains why the kernel rejects the value.
     pub(super) fn refusal(&self, error: &io::Error) -> String {
-        // With version 2, the kernel ends processes of the guest instead.
+        // Version 2 never refuses this: the kernel kills processes of the guest instead.
         if error.kind() == io::ErrorKind::ResourceBusy && self.file == MEMORY.v1 {
             format!("{}: the instance uses more than that at the moment", MEMORY.key)
         } else {
@@ -108,7 +108,7 @@ const SWAP: Limit = Limit {
 };
 const PROCESSES: Limit =
     Limit { key: instance::LIMITS_PROCESSES.name(), controller: "pids", v1: "pids.max", v2: "pids.max" };
-/// Version 1 would not limit what is written by way of the page cache.
+/// Version 2 only: version 1 does not limit writes through the page cache.
 const DISKS: Limit = Limit { key: disk::LIMITS_MAX.name(), controller: "io", v1: "", v2: throttle::FILE };
 
 /// Sizes of huge pages in KiB, each with the limit on them.
@@ -124,7 +124,7 @@ const fn hugepages(key: &'static str, v1: &'static str, v2: &'static str) -> Lim
 }
 
 const DEFAULT_PERIOD: u64 = 100_000;
-/// The kernel's, for all groups.
+/// The kernel's default for all groups.
 const DEFAULT_SWAPPINESS: &str = "60";
 
 /// Settings for the start of a guest: only what is limited.
@@ -165,7 +165,7 @@ pub fn settings(limits: &Limits, layout: &Layout) -> Result<Vec<Setting>, NoCont
     if !limits.disks.is_empty() {
         add(&disks, String::new(), throttle::content(&limits.disks))?;
     }
-    // No guest can have pages of a size that the kernel does not.
+    // Skip page sizes that the kernel does not support: no guest can use them.
     for (_, limit) in HUGEPAGES.iter().filter(|(size, _)| layout.hugepages.contains(size)) {
         if let Some(bytes) = limits.hugepages.get(limit.key) {
             add(limit, bytes.to_string(), bytes.to_string())?;
@@ -184,7 +184,9 @@ pub fn live_settings(limits: &Limits, layout: &Layout, all_cpus: &str) -> Result
         out.extend(disk_weights(DEFAULT_DISK_PRIORITY, layout));
     }
     let mut reset = |limited: bool, limit: &Limit, v1: &str, v2: &str| {
-        if let Some(version) = layout.version(limit.controller).filter(|_| !limited) {
+        if let Some(version) = layout.version(limit.controller)
+            && !limited
+        {
             out.extend(setting(limit, version, v1.to_owned(), v2.to_owned()));
         }
     };
@@ -202,9 +204,15 @@ pub fn live_settings(limits: &Limits, layout: &Layout, all_cpus: &str) -> Result
     Ok(out)
 }
 
-/// How much swap a guest may use. Without a limit on it, one that exceeds its memory would fill that of the host.
+/// Returns how much swap a guest may use. Without a limit, a guest that exceeds its memory would fill the host's swap.
 fn swap(limits: &Limits, layout: &Layout) -> Option<u64> {
-    if limits.no_swap { Some(0) } else { limits.memory.filter(|_| layout.limits_swap && !limits.memory_soft) }
+    if limits.no_swap {
+        Some(0)
+    } else if layout.limits_swap && !limits.memory_soft {
+        limits.memory
+    } else {
+        None
+    }
 }
 
 /// `None` if this version sets the value elsewhere.
@@ -222,14 +230,14 @@ fn cpu_list(set: &[u32]) -> String {
     set.iter().map(u32::to_string).collect::<Vec<_>>().join(",")
 }
 
-/// A group without a priority has a weight of 100.
+/// Returns the I/O weight settings for a priority. The default priority has a weight of 100.
 pub(super) fn disk_weights(priority: u32, layout: &Layout) -> impl Iterator<Item = Setting> {
     let weight = (100 * priority / DEFAULT_DISK_PRIORITY).max(1);
     let has = move |(controller, version, _): &(&str, Version, &str)| layout.version(controller) == Some(*version);
     DISK_WEIGHTS.into_iter().filter(has).map(move |(controller, version, file)| {
         let value = match version {
             Version::V1 => weight.to_string(),
-            // Such a file can also have weights for single disks.
+            // The file can also hold per-device weights.
             Version::V2 => format!("default {weight}"),
         };
         Setting { controller, version, file, value }

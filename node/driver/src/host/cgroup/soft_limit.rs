@@ -8,8 +8,8 @@ use basalt_runtime::fs;
 use super::Layout;
 
 const FILE: &str = "memory.soft_limit_in_bytes";
-/// A whole number of pages, whatever their size.
-const TRIED: &str = "1073741824";
+/// Limit that the probe writes: a multiple of every page size.
+const PROBE_LIMIT: &str = "1073741824";
 
 impl Layout {
     /// Whether `limits.memory.enforce=soft` has no effect on this host. This can only be probed, with a separate empty
@@ -26,8 +26,8 @@ impl Layout {
 }
 
 fn discards(file: &Path) -> io::Result<bool> {
-    fs::write(file, TRIED)?;
-    Ok(fs::read_to_string(file)?.trim() != TRIED)
+    fs::write(file, PROBE_LIMIT)?;
+    Ok(fs::read_to_string(file)?.trim() != PROBE_LIMIT)
 }
 
 #[cfg(test)]

@@ -20,7 +20,7 @@ pub(super) fn content(disks: &BTreeMap<(u32, u32), DiskLimits>) -> String {
     lines.collect::<Vec<_>>().join("\n")
 }
 
-/// Returns the key behind these limits, or behind the first of them.
+/// Returns the configuration key to name in errors about these limits, judging by the first disk.
 pub(super) fn key(disks: &BTreeMap<(u32, u32), DiskLimits>) -> &'static str {
     let first = disks.values().next().copied().unwrap_or_default();
     let read = (first.read_bytes, first.reads);

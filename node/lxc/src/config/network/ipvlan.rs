@@ -1,11 +1,11 @@
-//! Interfaces that share the hardware address of one of the host.
+//! ipvlan interfaces, which share the MAC address of a host interface.
 
 use std::net::IpAddr;
 
 use basalt_model::device::{Gateway, Ipvlan};
 
-/// Settings with which LXC adds addresses and routes in the guest. If the host routes the guest's packets, LXC also has
-/// it answer for the addresses on the link.
+/// Returns the settings with which LXC adds addresses and routes in the guest. If the host routes the guest's packets,
+/// LXC also adds proxy ARP/NDP entries on the link.
 pub(super) fn settings(ipvlan: &Ipvlan, addresses: &[IpAddr]) -> Vec<(String, String)> {
     let mode = if ipvlan.is_routed { "l3s" } else { "l2" };
     let mut lines = vec![("ipvlan.mode".to_owned(), mode.to_owned()), ("link".into(), ipvlan.link.clone())];
@@ -28,15 +28,18 @@ pub(super) fn settings(ipvlan: &Ipvlan, addresses: &[IpAddr]) -> Vec<(String, St
     lines
 }
 
-/// A command that ends what LXC had the host do for the addresses. LXC 5.0 fails to do that itself, and then cannot
-/// start the guest again.
+/// Returns a command that removes the host's routes and proxy entries for the addresses. LXC 5.0 fails to remove them,
+/// and then cannot start the guest again.
 pub(super) fn release(ipvlan: &Ipvlan, addresses: &[IpAddr]) -> Option<String> {
+    if !ipvlan.is_routed {
+        return None;
+    }
     let of = |ip: &IpAddr| {
         let family = if ip.is_ipv4() { 4 } else { 6 };
         let link = &ipvlan.link;
         format!("/sbin/ip -{family} route del {ip} dev lo; /sbin/ip -{family} neigh del proxy {ip} dev {link}; ")
     };
-    let all: String = addresses.iter().filter(|_| ipvlan.is_routed).map(of).collect();
+    let all: String = addresses.iter().map(of).collect();
     // `#` hides the arguments that LXC appends.
     (!all.is_empty()).then(|| format!("/bin/sh -c '{all}:' #"))
 }

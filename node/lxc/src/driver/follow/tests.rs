@@ -74,11 +74,11 @@ fn proxy(port: &str) -> String {
     format!("{PROXY}web = {}\n", proxy.settings)
 }
 
-fn follower<'a>(guest: &'a Fake, held: &[String], wanted: &[String]) -> Follower<'a> {
-    let [held, wanted] = [held, wanted].map(|config| Parts::of(&config.concat()).devices);
+fn follower<'a>(guest: &'a Fake, previous: &[String], wanted: &[String]) -> Follower<'a> {
+    let [previous, wanted] = [previous, wanted].map(|config| Parts::of(&config.concat()).devices);
     let failures = Failures::new();
     let spoiled = Vec::new();
-    Follower { guest, has: held.clone(), held, wanted, failures, spoiled }
+    Follower { guest, has: previous.clone(), previous, wanted, failures, spoiled }
 }
 
 /// The names of those that fail, with the beginning of the reason.
@@ -92,7 +92,7 @@ fn failed<'a>(follower: &'a Follower<'_>) -> Vec<(&'a str, &'a str)> {
 #[tokio::test]
 async fn a_device_that_fails_costs_the_guest_no_other() {
     let fake = Fake::refusing(&["+/etc /late"]);
-    let held = [nic("a", "eth0", "mtu = 1400"), disk("gone", "/usr", "gone"), disk("kept", "/usr", "kept")];
+    let previous = [nic("a", "eth0", "mtu = 1400"), disk("gone", "/usr", "gone"), disk("kept", "/usr", "kept")];
     let wanted = [
         nic("a", "eth0", "link = no-such-bridge"),
         nic("b", "eth1", "mtu = 1400"),
@@ -101,7 +101,7 @@ async fn a_device_that_fails_costs_the_guest_no_other() {
         disk("kept", "/no/such", "kept"),
         disk("late", "/etc", "late"),
     ];
-    let mut follower = follower(&fake, &held, &wanted);
+    let mut follower = follower(&fake, &previous, &wanted);
     let devices = follower.follow().await;
     assert_eq!(fake.log(), ["+b eth1", "+/usr /good", "+/etc /late", "-/usr /gone"]);
     let names: Vec<_> = devices.iter().map(|entry| entry.id().into_owned()).collect();
@@ -124,34 +124,38 @@ async fn only_a_bridge_has_ports() {
 #[tokio::test]
 async fn what_a_device_replaces_comes_back_once() {
     let fake = Fake::refusing(&["+/etc /data"]);
-    let held = [disk("data", "/usr", "data")];
+    let previous = [disk("data", "/usr", "data")];
     let wanted = [disk("data", "/etc", "data")];
-    let mut first = follower(&fake, &held, &wanted);
+    let mut first = follower(&fake, &previous, &wanted);
     let devices = first.follow().await;
     assert_eq!(fake.log(), ["-/usr /data", "+/etc /data", "+/usr /data"]);
-    assert_eq!(devices, first.held);
+    assert_eq!(devices, first.previous);
     assert_eq!(failed(&first), [("data", "no; until its next start, the instance keeps the previous configuration")]);
-    let mut second = Follower { spoiled: first.spoiled.clone(), ..follower(&fake, &held, &wanted) };
+    let mut second = Follower { spoiled: first.spoiled.clone(), ..follower(&fake, &previous, &wanted) };
     second.follow().await;
     assert_eq!((fake.log(), &second.failures), (Vec::new(), &first.failures), "nothing is touched again");
-    let mut other = Follower { spoiled: second.spoiled, ..follower(&fake, &held, &[disk("data", "/", "data")]) };
+    let mut other = Follower { spoiled: second.spoiled, ..follower(&fake, &previous, &[disk("data", "/", "data")]) };
     other.follow().await;
     assert_eq!((fake.log().len(), other.failures.len(), other.spoiled.len()), (2, 0, 0), "another change");
 
     let fake = Fake::refusing(&["+/etc /data", "+/usr /data"]);
-    assert_eq!(follower(&fake, &held, &wanted).follow().await, [], "a reboot must not fail for what cannot come back");
+    assert_eq!(
+        follower(&fake, &previous, &wanted).follow().await,
+        [],
+        "a reboot must not fail for what cannot come back"
+    );
 }
 
 #[tokio::test]
 async fn a_proxy_that_cannot_listen_in_the_guest_is_tried_once() {
     let fake = Fake::refusing(&["+tcp:127.0.0.1:81"]);
-    let held = [proxy("80")];
+    let previous = [proxy("80")];
     let wanted = [proxy("81")];
-    let mut first = follower(&fake, &held, &wanted);
-    assert_eq!(first.follow().await, first.held);
+    let mut first = follower(&fake, &previous, &wanted);
+    assert_eq!(first.follow().await, first.previous);
     assert_eq!(fake.log(), ["-tcp:127.0.0.1:80", "+tcp:127.0.0.1:81", "+tcp:127.0.0.1:80"]);
     assert!(matches!(&first.failures["web"], Failure::Failed(_)), "the port may be free after a restart");
-    let mut second = Follower { spoiled: first.spoiled.clone(), ..follower(&fake, &held, &wanted) };
+    let mut second = Follower { spoiled: first.spoiled.clone(), ..follower(&fake, &previous, &wanted) };
     second.follow().await;
     assert!(fake.log().is_empty(), "the guest keeps the other one");
 }
@@ -168,11 +172,11 @@ async fn devices_take_the_places_of_others() {
     assert_eq!((fake.log(), failed(&missing)), (vec!["-/usr /mnt".into()], vec![("b", "source")]));
 
     // Two exchange their names, and one cannot.
-    let held = [nic("a", "eth0", "mtu = 1400"), nic("b", "eth1", "mtu = 1400")];
+    let previous = [nic("a", "eth0", "mtu = 1400"), nic("b", "eth1", "mtu = 1400")];
     let wanted = [nic("a", "eth1", "mtu = 1400"), nic("b", "eth0", "mtu = 1400")];
     let fake = Fake::refusing(&["+a eth1"]);
-    let mut exchange = follower(&fake, &held, &wanted);
-    assert_eq!(exchange.follow().await, exchange.held);
+    let mut exchange = follower(&fake, &previous, &wanted);
+    assert_eq!(exchange.follow().await, exchange.previous);
     assert_eq!(fake.log(), ["-a eth0", "-b eth1", "+a eth1", "+a eth0", "+b eth1"]);
     assert_eq!(failed(&exchange)[1], ("b", "device a is still in its place"));
     let id = "00000000-0000-4000-8000-000000000001".parse().unwrap();
@@ -182,10 +186,10 @@ async fn devices_take_the_places_of_others() {
     // The same if the other one, which can, comes first. The guest loses both only once.
     let [a, b] = wanted;
     let wanted = [b, a];
-    let mut first = follower(&fake, &held, &wanted);
-    assert_eq!(first.follow().await, first.held);
+    let mut first = follower(&fake, &previous, &wanted);
+    assert_eq!(first.follow().await, first.previous);
     assert_eq!(fake.log(), ["-a eth0", "-b eth1", "+b eth0", "+a eth1", "-b eth0", "+a eth0", "+b eth1"]);
-    let mut second = Follower { spoiled: first.spoiled.clone(), ..follower(&fake, &held, &wanted) };
+    let mut second = Follower { spoiled: first.spoiled.clone(), ..follower(&fake, &previous, &wanted) };
     second.follow().await;
     assert_eq!((fake.log(), second.failures), (Vec::new(), first.failures));
 }
@@ -193,17 +197,17 @@ async fn devices_take_the_places_of_others() {
 #[tokio::test]
 async fn disks_on_others_are_mounted_again() {
     let fake = Fake::default();
-    let held = [disk("a", "/usr", "a"), disk("b", "/usr", "a/b")];
-    follower(&fake, &held, &[disk("a", "/etc", "a"), disk("b", "/usr", "a/b")]).follow().await;
+    let previous = [disk("a", "/usr", "a"), disk("b", "/usr", "a/b")];
+    follower(&fake, &previous, &[disk("a", "/etc", "a"), disk("b", "/usr", "a/b")]).follow().await;
     assert_eq!(fake.log(), ["-/usr /a/b", "-/usr /a", "+/etc /a", "+/usr /a/b"]);
 }
 
 #[tokio::test]
 async fn what_only_a_start_can_change_waits_alone() {
     let fake = Fake::default();
-    let held = [nic("a", "eth0", "ipv4.address = 192.0.2.5/32")];
+    let previous = [nic("a", "eth0", "ipv4.address = 192.0.2.5/32")];
     let wanted = [nic("b", "eth0", "mtu = 1400"), nic("c", "eth2", "veth.vlan.id = 5"), nic("d", "eth3", "mtu = 1400")];
-    let mut follower = follower(&fake, &held, &wanted);
+    let mut follower = follower(&fake, &previous, &wanted);
     follower.follow().await;
     assert_eq!(fake.log(), ["+d eth3"]);
     assert_eq!(follower.failures.keys().collect::<Vec<_>>(), ["a", "b", "c"]);
@@ -216,6 +220,6 @@ async fn what_only_a_start_can_change_waits_alone() {
 async fn a_device_that_cannot_go_stays() {
     let fake = Fake::refusing(&["-a eth0"]);
     let mut follower = follower(&fake, &[nic("a", "eth0", "mtu = 1400"), nic("b", "eth1", "mtu = 1400")], &[]);
-    assert_eq!(follower.follow().await, follower.held[..1]);
+    assert_eq!(follower.follow().await, follower.previous[..1]);
     assert_eq!((fake.log(), failed(&follower)), (vec!["-a eth0".into(), "-b eth1".into()], vec![("a", "no")]));
 }

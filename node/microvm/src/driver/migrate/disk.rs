@@ -1,4 +1,4 @@
-//! What changes on a disk while its VM is moved.
+//! Transfers the changes to a disk during a live migration.
 //!
 //! ```text
 //!   offset (8 bytes) | length (4) | 0 | bytes     big-endian
@@ -21,36 +21,36 @@ use rustix::io::Errno;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::sync::{mpsc, oneshot, watch};
 
-use super::DiskLine;
+use super::DiskConnection;
 use crate::driver::host::blocking;
 use crate::monitor::Monitor;
 
-/// The most bytes in a frame.
-const FRAME: usize = 1 << 20;
-/// The smallest hole that is made, and the most of a hole that is skipped at once.
-const GRAIN: usize = 64 << 10;
+/// Maximum payload of a frame in bytes.
+const MAX_FRAME_SIZE: usize = 1 << 20;
+/// Granularity of zero detection, and the maximum length of a hole that is skipped in one step.
+const ZERO_BLOCK_SIZE: usize = 64 << 10;
 const MAX_SKIP: u64 = 1 << 30;
-static ZEROS: [u8; GRAIN] = [0; GRAIN];
+static ZEROS: [u8; ZERO_BLOCK_SIZE] = [0; ZERO_BLOCK_SIZE];
 
 /// Sends the changes of one disk. This is a separate task: the monitor reports each change only once, so a round must
 /// not end when its caller stops waiting.
 #[derive(Debug)]
 pub(super) struct Sender {
     rounds: mpsc::Sender<oneshot::Sender<Result<(), String>>>,
-    /// Bytes per second, as the latest caller wants them.
+    /// Rate limit in bytes per second, set by the latest caller.
     rate: watch::Sender<Option<u64>>,
     _task: Task<()>,
 }
 
 impl Sender {
-    pub(super) fn new(monitor: Monitor, (name, file, mut line): DiskLine) -> Self {
+    pub(super) fn new(monitor: Monitor, (name, file, mut line): DiskConnection) -> Self {
         let (rounds, mut asked) = mpsc::channel::<oneshot::Sender<_>>(1);
         let (rate, mut rates) = watch::channel(None);
         let send = async move {
             let file = Arc::new(file);
             let mut outcome = Ok(());
             while let Some(caller) = asked.recv().await {
-                // After a failure, changes are missing for good.
+                // A failed round has lost changes, so all later rounds fail too.
                 if outcome.is_ok() {
                     outcome =
                         round(&monitor, &name, &file, &mut *line, &mut rates).await.map_err(|error| error.to_string());
@@ -92,7 +92,7 @@ async fn round(
                 let sent = send_next(file, &mut rest, line).await?;
                 let limit = *rate.borrow_and_update();
                 if let Some(limit) = limit {
-                    // A caller that is in a hurry ends the wait.
+                    // A caller that removes the rate limit ends the wait.
                     let hurried = async { drop(rate.wait_for(Option::is_none).await) };
                     let _ = tokio::time::timeout(Duration::from_secs_f64(sent as f64 / limit as f64), hurried).await;
                 }
@@ -116,22 +116,22 @@ async fn send_next(file: &Arc<File>, rest: &mut Range<u64>, line: &mut dyn ByteS
 
 /// Returns the frames for the beginning of a range, and the offset at which they end.
 fn read_frames(file: &File, Range { start: mut offset, end }: Range<u64>) -> io::Result<(Vec<u8>, u64)> {
-    let mut bytes = vec![0; FRAME.min((end - offset) as usize)];
+    let mut bytes = vec![0; MAX_FRAME_SIZE.min((end - offset) as usize)];
     file.read_exact_at(&mut bytes, offset)?;
-    let zeros: Vec<bool> = bytes.chunks(GRAIN).map(|grain| grain == &ZEROS[..grain.len()]).collect();
+    let zeros: Vec<bool> = bytes.chunks(ZERO_BLOCK_SIZE).map(|grain| grain == &ZEROS[..grain.len()]).collect();
     let mut frames = Vec::new();
     let mut unsent = &bytes[..];
     for run in zeros.chunk_by(bool::eq) {
-        let (data, after) = unsent.split_at(unsent.len().min(run.len() * GRAIN));
+        let (data, after) = unsent.split_at(unsent.len().min(run.len() * ZERO_BLOCK_SIZE));
         frames.extend(header(offset, data.len(), run[0]));
         frames.extend_from_slice(if run[0] { &[] } else { data });
         (offset, unsent) = (offset + data.len() as u64, after);
     }
-    // Only after zeros: some file systems write the file to their disk before they report its holes.
+    // Look for a hole only after a block of zeros: some file systems flush the file before they report its holes.
     if offset < end && !zeros.contains(&false) {
         let hole_end = next_data(file, offset)?.min(end).min(offset + MAX_SKIP);
         while offset < hole_end {
-            let length = FRAME.min((hole_end - offset) as usize);
+            let length = MAX_FRAME_SIZE.min((hole_end - offset) as usize);
             frames.extend(header(offset, length, true));
             offset += length as u64;
         }
@@ -154,11 +154,11 @@ async fn end_round(line: &mut dyn ByteStream) -> io::Result<()> {
     line.read_u8().await.map(drop)
 }
 
-/// Writes changes to a disk until the line ends.
+/// Writes changes to a disk until the connection ends.
 pub(super) async fn receive(mut file: File, mut line: Box<dyn ByteStream>) -> io::Result<()> {
     let size = block_in_place(|| file.seek(SeekFrom::End(0)))?;
     let file = Arc::new(file);
-    // If it ends too soon, so does that for the memory.
+    // An early end needs no error here: the memory connection ends early too.
     while let Ok(offset) = line.read_u64().await {
         let length = line.read_u32().await?;
         let is_zero = line.read_u8().await? != 0;
@@ -169,7 +169,7 @@ pub(super) async fn receive(mut file: File, mut line: Box<dyn ByteStream>) -> io
             line.flush().await?;
             continue;
         }
-        if length as usize > FRAME || offset.saturating_add(length.into()) > size {
+        if length as usize > MAX_FRAME_SIZE || offset.saturating_add(length.into()) > size {
             return Err(io::Error::other("a change is outside of the disk, which may have grown in the meantime"));
         }
         let mut bytes = vec![0; if is_zero { 0 } else { length as usize }];
@@ -219,17 +219,17 @@ mod tests {
     #[tokio::test]
     async fn a_trimmed_range_is_not_read_and_is_freed_on_the_target() {
         const SIZE: u64 = 4 << 30;
-        let data = [0, 5 * GRAIN as u64, (2 << 30) + GRAIN as u64];
+        let data = [0, 5 * ZERO_BLOCK_SIZE as u64, (2 << 30) + ZERO_BLOCK_SIZE as u64];
         let [source, target] = [(); 2].map(|()| tempfile::tempfile().unwrap());
         source.set_len(SIZE).unwrap();
         for at in data {
-            source.write_all_at(&vec![7; GRAIN], at).unwrap();
+            source.write_all_at(&vec![7; ZERO_BLOCK_SIZE], at).unwrap();
         }
-        for at in [0, 2 << 30, SIZE - 4 * FRAME as u64] {
-            target.write_all_at(&vec![1; 4 * FRAME], at).unwrap();
+        for at in [0, 2 << 30, SIZE - 4 * MAX_FRAME_SIZE as u64] {
+            target.write_all_at(&vec![1; 4 * MAX_FRAME_SIZE], at).unwrap();
         }
         let source = Arc::new(source);
-        let (mut line, theirs) = tokio::io::duplex(FRAME);
+        let (mut line, theirs) = tokio::io::duplex(MAX_FRAME_SIZE);
         let sent = async {
             let mut rest = 0..SIZE;
             let mut reads = 0;
@@ -245,13 +245,13 @@ mod tests {
         received.unwrap();
         assert!(reads < 10, "{reads} MiB were read");
         let allocated = target.metadata().unwrap().blocks() * 512;
-        assert!(allocated < 4 * GRAIN as u64, "{allocated} bytes");
-        for at in [0, 2 << 30, SIZE - 4 * FRAME as u64] {
-            let [here, there] = [&*source, &target].map(|file| {
-                let mut bytes = vec![0; 4 * FRAME];
+        assert!(allocated < 4 * ZERO_BLOCK_SIZE as u64, "{allocated} bytes");
+        for at in [0, 2 << 30, SIZE - 4 * MAX_FRAME_SIZE as u64] {
+            let [here, source_vm] = [&*source, &target].map(|file| {
+                let mut bytes = vec![0; 4 * MAX_FRAME_SIZE];
                 file.read_exact_at(&mut bytes, at).map(|()| bytes).unwrap()
             });
-            assert!(here == there, "they differ after {at}");
+            assert!(here == source_vm, "they differ after {at}");
         }
     }
 }

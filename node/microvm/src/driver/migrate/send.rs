@@ -1,4 +1,4 @@
-//! The source's side.
+//! The source's side of a live migration: precopy rounds, throttling and cutover.
 
 use std::convert::Infallible;
 use std::os::fd::AsFd;
@@ -12,37 +12,38 @@ use basalt_runtime::{Task, chain};
 use basalt_vmm::protocol::{Request, Round};
 use tokio::sync::watch;
 
-use super::DiskLine;
+use super::DiskConnection;
 use super::disk::Sender;
 use crate::monitor::Monitor;
 
 const SEND: &str = "send its memory";
-/// The guest is paused once the rest of its memory takes no longer than this.
-const SHORT: Duration = Duration::from_millis(10);
-/// The most rounds, and the most in which the rest gets no smaller.
+/// The guest is paused once its remaining memory can be sent within this time.
+const TARGET_DOWNTIME: Duration = Duration::from_millis(10);
+/// Maximum number of rounds, and of rounds that hardly reduce the remaining memory.
 const MAX_ROUNDS: u32 = 30;
-const MAX_IN_VAIN: u32 = 3;
-/// The pause beyond which a guest is throttled, unless its user has chosen one.
-const PAUSE: Duration = Duration::from_millis(300);
-/// A throttled guest runs for `RUN`, and is then halted for one of these times in milliseconds: 50 % to 99 % of its time.
-const RUN: Duration = Duration::from_millis(5);
+const MAX_STALLED_ROUNDS: u32 = 3;
+/// Expected downtime above which a guest is throttled, unless its user has set a limit.
+const THROTTLE_THRESHOLD: Duration = Duration::from_millis(300);
+/// A throttled guest runs for `THROTTLE_RUN_TIME`, and is then halted for one of these times in milliseconds:
+/// 50 % to 99 % of its time.
+const THROTTLE_RUN_TIME: Duration = Duration::from_millis(5);
 const STALLS: [u16; 5] = [5, 15, 45, 145, 495];
 
-/// How far the memory is.
+/// Progress of the memory transfer.
 #[derive(Debug, Default)]
 struct Progress {
     rounds: u32,
-    in_vain: u32,
-    /// How many of the [`STALLS`] were begun.
+    stalled_rounds: u32,
+    /// Throttling level: 0 for none, else one more than the index into [`STALLS`].
     steps: usize,
-    /// Bytes, and how long they took.
+    /// Bytes sent so far; `took` is the time that they took.
     sent: u64,
     took: Duration,
 }
 
 impl Progress {
-    /// Counts a round. Returns how long the rest will take, unless another round is worth it. A guest whose rest would take
-    /// longer than `pause`, and is not halved by a round, is throttled a step further.
+    /// Records a round. Returns the expected downtime, or `None` if another round is worthwhile. Increases throttling
+    /// if the downtime would exceed `pause` and the round did not halve the remaining memory.
     fn add(&mut self, round: Round, took: Duration, pause: Duration) -> Option<Duration> {
         self.rounds += 1;
         (self.sent, self.took) = (self.sent.saturating_add(round.sent), self.took + took);
@@ -51,10 +52,10 @@ impl Progress {
         if rest > pause && round.left > round.sent / 2 && self.steps < STALLS.len() {
             self.steps += 1;
         } else {
-            self.in_vain += u32::from(round.left >= round.sent / 10 * 9);
+            self.stalled_rounds += u32::from(round.left >= round.sent / 10 * 9);
         }
-        let is_enough = if self.steps > 0 { pause.max(SHORT) } else { SHORT };
-        (rest <= is_enough || self.rounds >= MAX_ROUNDS || self.in_vain >= MAX_IN_VAIN).then_some(rest)
+        let is_enough = if self.steps > 0 { pause.max(TARGET_DOWNTIME) } else { TARGET_DOWNTIME };
+        (rest <= is_enough || self.rounds >= MAX_ROUNDS || self.stalled_rounds >= MAX_STALLED_ROUNDS).then_some(rest)
     }
 
     /// For how many milliseconds the guest is halted at a time, if it is throttled.
@@ -63,14 +64,14 @@ impl Progress {
     }
 }
 
-/// A VM that is being sent. Its connections end with this.
+/// A VM that is being sent. Dropping this closes its connections.
 #[derive(Debug)]
 pub(super) struct Outgoing {
     monitor: Monitor,
-    /// The monitor's end of the line for the memory.
+    /// The monitor's end of the memory connection.
     memory: (UnixStream, Task<()>),
     disks: Vec<Sender>,
-    /// How long it may be paused for the rest of its memory, if its user has said so.
+    /// The user's downtime limit, if any.
     allowed: Option<Duration>,
 }
 
@@ -78,14 +79,14 @@ impl Outgoing {
     pub(super) fn new(
         monitor: Monitor,
         memory: (UnixStream, Task<()>),
-        disks: Vec<DiskLine>,
+        disks: Vec<DiskConnection>,
         allowed: Option<Duration>,
     ) -> Self {
         let disks = disks.into_iter().map(|disk| Sender::new(monitor.clone(), disk)).collect();
         Outgoing { monitor, memory, disks, allowed }
     }
 
-    /// Sends memory until another round is not worth it. Returns how long the rest will take.
+    /// Sends memory until another round is not worthwhile. Returns the expected downtime.
     async fn send_rounds(
         &self,
         report: &(dyn Fn(u64, u64) + Sync),
@@ -95,8 +96,8 @@ impl Outgoing {
         loop {
             let begun = Instant::now();
             let request = Request::SendMemory { all: progress.rounds == 0 };
-            let round = self.monitor.ask_with(SEND, request, Some(self.memory.0.as_fd())).await?;
-            if let Some(rest) = progress.add(round, begun.elapsed(), self.allowed.unwrap_or(PAUSE)) {
+            let round = self.monitor.request_with_file(SEND, request, Some(self.memory.0.as_fd())).await?;
+            if let Some(rest) = progress.add(round, begun.elapsed(), self.allowed.unwrap_or(THROTTLE_THRESHOLD)) {
                 return Ok(rest);
             }
             if stall.send_replace(progress.stall()) != progress.stall() {
@@ -106,7 +107,8 @@ impl Outgoing {
         }
     }
 
-    /// Throttles the guest until this is dropped. The monitor keeps nothing of it, so a killed agent leaves no slow guest.
+    /// Throttles the guest until this future is dropped. The monitor keeps no throttling state, so a killed agent
+    /// leaves no slow guest.
     async fn throttle(&self, mut stall: watch::Receiver<Option<u16>>) -> Infallible {
         while let Ok(Some(milliseconds)) = stall.wait_for(Option::is_some).await.map(|stall| *stall) {
             // Without throttling, the migration can still succeed, with a longer pause.
@@ -114,7 +116,7 @@ impl Outgoing {
                 tracing::warn!(instance = %self.monitor.id, error = chain(&error), "cannot throttle the guest");
                 break;
             }
-            tokio::time::sleep(RUN).await;
+            tokio::time::sleep(THROTTLE_RUN_TIME).await;
         }
         std::future::pending().await
     }
@@ -123,13 +125,13 @@ impl Outgoing {
 #[async_trait]
 impl Sending for Outgoing {
     async fn copy_changes(&self, rate: Option<u64>) -> Result<(), Error> {
-        // Each at its share: a round that was dropped may still be at any of them.
+        // Divide the rate among all disks: a cancelled round may still be copying any of them.
         let rate = rate.map(|rate| (rate / self.disks.len() as u64).max(1));
         let copied = futures_util::future::try_join_all(self.disks.iter().map(|disk| disk.copy(rate))).await;
         copied.map(drop).map_err(step(self.monitor.id, "send the changes of its disk"))
     }
 
-    /// The rounds are those of [`Self::paused`].
+    /// Does nothing: [`Self::paused`] sends the memory.
     async fn begin_memory(&self) -> Result<(), Error> {
         Ok(())
     }
@@ -140,7 +142,7 @@ impl Sending for Outgoing {
             rest = self.send_rounds(report, &stall) => rest?,
             never = self.throttle(stalls) => match never {},
         };
-        if let Some(allowed) = self.allowed.filter(|allowed| rest > SHORT.max(*allowed)) {
+        if let Some(allowed) = self.allowed.filter(|allowed| rest > TARGET_DOWNTIME.max(*allowed)) {
             return Err(Error::Unsupported(format!(
                 "it dirties memory so fast that downtime would be {} ms, and the limit is {} ms: allow more, or \
                  move it when it is less busy",
@@ -152,7 +154,9 @@ impl Sending for Outgoing {
     }
 
     async fn finish(&self) -> Result<(), Error> {
-        self.monitor.ask_with("send the rest of its memory", Request::SendRest, Some(self.memory.0.as_fd())).await
+        self.monitor
+            .request_with_file("send the rest of its memory", Request::SendRest, Some(self.memory.0.as_fd()))
+            .await
     }
 }
 
@@ -167,7 +171,8 @@ mod tests {
         let mut progress = Progress::default();
         let mut sent = ALL;
         loop {
-            let speed = RUN.div_duration_f64(RUN + Duration::from_millis(progress.stall().unwrap_or(0).into()));
+            let speed = THROTTLE_RUN_TIME
+                .div_duration_f64(THROTTLE_RUN_TIME + Duration::from_millis(progress.stall().unwrap_or(0).into()));
             let left = ALL.min((sent as f64 * share * speed) as u64);
             match progress.add(Round { sent, left }, Duration::from_nanos(sent), pause) {
                 Some(rest) => {
@@ -181,14 +186,20 @@ mod tests {
     #[test]
     fn rounds_end_when_little_is_left_or_they_gain_nothing() {
         let rounds = |share| rounds(share, Duration::from_secs(2));
-        assert_eq!([rounds(0.0), rounds(0.2), rounds(1.0)], [(1, 0, None), (3, 8, None), (MAX_IN_VAIN, 1000, None)]);
+        assert_eq!(
+            [rounds(0.0), rounds(0.2), rounds(1.0)],
+            [(1, 0, None), (3, 8, None), (MAX_STALLED_ROUNDS, 1000, None)]
+        );
         assert_eq!(rounds(0.89).0, MAX_ROUNDS);
     }
 
     #[test]
     fn a_guest_is_throttled_as_far_as_its_pause_needs() {
-        assert_eq!([rounds(0.2, PAUSE), rounds(0.8, PAUSE)], [(3, 8, None), (3, 128, Some(5))]);
-        assert_eq!(rounds(20.0, PAUSE), (6, 133, Some(495)));
-        assert_eq!(rounds(1000.0, PAUSE), (8, 1000, Some(495)), "even that may not be enough");
+        assert_eq!(
+            [rounds(0.2, THROTTLE_THRESHOLD), rounds(0.8, THROTTLE_THRESHOLD)],
+            [(3, 8, None), (3, 128, Some(5))]
+        );
+        assert_eq!(rounds(20.0, THROTTLE_THRESHOLD), (6, 133, Some(495)));
+        assert_eq!(rounds(1000.0, THROTTLE_THRESHOLD), (8, 1000, Some(495)), "even that may not be enough");
     }
 }

@@ -10,7 +10,7 @@ use nix::libc;
 use nix::sys::socket::{self, AddressFamily, MsgFlags, SockFlag, SockProtocol, SockType};
 
 use super::elements::{Element, Family, Field, TABLE};
-use crate::table_changes::{HEAD, NEW_ELEMENT};
+use crate::table_changes::{NETLINK_HEADER_LENGTH, NEW_ELEMENT};
 
 const LIST_TABLE: u16 = 1;
 const LIST_SET: u16 = 2;
@@ -21,7 +21,7 @@ const ELEMENT_DATA: u16 = 2;
 const DATA_VALUE: u16 = 1;
 /// Marks an attribute that contains attributes.
 const NESTED: u16 = 0x8000;
-/// Of attributes, and of the fields of a concatenation.
+/// The alignment of attributes, and of the fields of a concatenation, in bytes.
 const ALIGNMENT: usize = 4;
 
 /// The messages of one transaction.
@@ -29,7 +29,7 @@ const ALIGNMENT: usize = 4;
 pub(super) struct Batch(Vec<u8>);
 
 impl Batch {
-    /// `None` if only nft can translate one of the elements.
+    /// Builds a batch that adds the elements; `None` if one has a field that only nft can encode.
     pub(super) fn adding(elements: &BTreeSet<&Element>) -> Option<Self> {
         let mut batch = Batch(Vec::new());
         batch.push_boundary(libc::NFNL_MSG_BATCH_BEGIN);
@@ -54,7 +54,7 @@ impl Batch {
         let kernel = socket::socket(AddressFamily::Netlink, SockType::Raw, SockFlag::SOCK_CLOEXEC, protocol)?;
         socket::send(kernel.as_raw_fd(), &self.0, MsgFlags::empty())?;
         // The kernel has answered when `send` returns. A `struct nlmsgerr` begins with the negated error number.
-        let mut answer = [0; HEAD + 4];
+        let mut answer = [0; NETLINK_HEADER_LENGTH + 4];
         socket::recv(kernel.as_raw_fd(), &mut answer, MsgFlags::MSG_DONTWAIT)?;
         let [.., a, b, c, d] = answer;
         match i32::from_ne_bytes([a, b, c, d]) {
@@ -69,7 +69,7 @@ impl Batch {
 
     /// `payload` begins with a `struct nfgenmsg`.
     fn push(&mut self, kind: u16, flags: libc::c_int, payload: &[u8]) {
-        self.0.extend(((HEAD + payload.len()) as u32).to_ne_bytes());
+        self.0.extend(((NETLINK_HEADER_LENGTH + payload.len()) as u32).to_ne_bytes());
         self.0.extend(kind.to_ne_bytes());
         self.0.extend(((libc::NLM_F_REQUEST | flags) as u16).to_ne_bytes());
         // The sequence number and the sender.

@@ -1,4 +1,4 @@
-//! The elements of all groups. They are computed again only for the groups that have changed.
+//! The nftables set elements of all groups. They are recomputed only for the groups that have changed.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -31,7 +31,7 @@ struct Translated {
     elements: Part,
 }
 
-/// What the elements of a group follow from. An unchanged group has the same pointer, so it is compared at once.
+/// The inputs from which the elements of a group are computed. An unchanged group is compared by pointer.
 #[derive(Debug, PartialEq, Eq)]
 struct Inputs {
     group: Arc<Group>,

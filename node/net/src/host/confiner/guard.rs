@@ -20,10 +20,10 @@ use crate::table::MARKER;
 
 const RULES: &str = include_str!("guard.nft");
 const TABLE: &str = "basalt__guard";
-/// The arguments of the owner. It includes no file; the path only tells it from other nft processes.
+/// The arguments of the owner process. It includes no file; the path only distinguishes it from other nft processes.
 const OWNER_ARGUMENTS: [&str; 3] = ["--interactive", "--includepath", TABLE];
-/// Sends its first argument to an nft with the other arguments. nft inherits a writing end of its own input, so it never
-/// reads the end of that input.
+/// A shell script that pipes its first argument to an nft started with the other arguments. nft inherits the write end
+/// of its own input, so it never sees end-of-file.
 const START_SCRIPT: &str =
     r#"rules=$1; shift; printf '%s\n' "$rules" | setsid --fork nft "$@" 3>/proc/self/fd/0 >/dev/null 2>&1"#;
 const TIMEOUT: Duration = Duration::from_secs(10);

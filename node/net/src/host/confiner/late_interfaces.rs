@@ -10,7 +10,8 @@ use super::tables::RULES;
 use crate::state::State;
 use crate::{Error, IfName};
 
-/// Returns any saved script, with the recorded interfaces that it lacks if it is that of the confinement.
+/// If `script` is that of the confinement tables, adds the recorded interfaces that it lacks. Other scripts are
+/// returned unchanged.
 pub(super) async fn complete(interfaces: &State, script: String) -> Result<String, Error> {
     if !script.contains(&format!("table inet {TABLE} {{")) {
         return Ok(script);

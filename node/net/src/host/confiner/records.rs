@@ -12,7 +12,7 @@ use crate::{Error, HwAddr, IfName};
 const ENCLOSED: &str = "enclosed";
 const FILTERED: &str = "filtered";
 
-/// What the rules of an interface follow from, apart from its group.
+/// The inputs of an interface's rules, apart from its group.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Record {
     pub(super) port: Port,

@@ -20,7 +20,8 @@ pub(super) type Part = Arc<BTreeSet<Element>>;
 pub(super) struct Tables {
     /// `None` if they are unknown.
     loaded: Option<Vec<Part>>,
-    /// How nft listed the tables with these elements. A listing takes longer with every guest, so a start makes none.
+    /// nft's listing of the tables with these elements. Listing gets slower with every guest, so starting a guest only
+    /// clears this field.
     listing: Option<String>,
     /// Whether [`Tables::take_unsaved`] has returned these elements.
     is_saved: bool,
@@ -42,7 +43,8 @@ impl Tables {
         Ok(())
     }
 
-    /// Returns whether it has succeeded. It fails if another program has removed a table or an element.
+    /// Applies the difference between `before` and `after`. Returns `false` on failure, as when another program has
+    /// removed a table or an element.
     async fn change(&mut self, runner: &dyn CommandRunner, before: &[Part], after: &[Part]) -> bool {
         let old = in_other_parts(before, after);
         let new = in_other_parts(after, before);

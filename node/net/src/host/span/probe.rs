@@ -1,7 +1,7 @@
 //! Tests the tunnels to other members with real packets.
 //!
-//! The tunnels of all networks share their addresses, their UDP port and their rules with the relay. Only there does
-//! the other member answer by itself, to ARP, which its firewall does not see.
+//! The tunnels of all networks share their addresses, their UDP port and their rules with the relay. The probe uses the
+//! relay, because only there does the other member itself answer. It uses ARP, which host firewalls do not see.
 
 use std::collections::BTreeSet;
 use std::io;

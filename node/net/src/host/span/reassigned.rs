@@ -10,7 +10,7 @@ use std::net::IpAddr;
 use basalt_runtime::CommandRunner;
 
 use crate::state::State;
-use crate::table::{Table, hooked};
+use crate::table::{Table, base_chain};
 use crate::{BridgeSpec, Error, HwAddr, IfName, dnsmasq};
 
 /// One line for each address: hardware address, IP address, and whether the interface still has it.
@@ -100,7 +100,8 @@ fn lost(rows: &[Row]) -> BTreeSet<(HwAddr, IpAddr)> {
     former.filter(|(mac, ip)| owners.get(ip).is_some_and(|owner| owner != mac)).collect()
 }
 
-/// Other packets from the address pass: the guest renews its lease from it, and may be the router of the new owner.
+/// Drops packets to a reassigned address of a guest, and the guest's announcements of it. Other packets from the
+/// address pass: the guest renews its lease from it, and may be the router of the new owner.
 fn chains(lost: &BTreeSet<(HwAddr, IpAddr)>) -> Vec<String> {
     let mut sent = Vec::new();
     let mut received = Vec::new();
@@ -120,8 +121,8 @@ fn chains(lost: &BTreeSet<(HwAddr, IpAddr)>) -> Vec<String> {
             }
         }
     }
-    let sent = hooked("prerouting", "filter hook prerouting priority -300", &sent);
-    sent.into_iter().chain(hooked("postrouting", "filter hook postrouting priority 300", &received)).collect()
+    let sent = base_chain("prerouting", "filter hook prerouting priority -300", &sent);
+    sent.into_iter().chain(base_chain("postrouting", "filter hook postrouting priority 300", &received)).collect()
 }
 
 #[cfg(test)]

@@ -16,12 +16,12 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
 use ipnet::{IpNet, Ipv4Net, Ipv6Net};
 
-use super::{Ends, Host, delete, failed, flood_to, make, rules};
+use super::{Host, TunnelEnds, delete, ensure_vxlan, failed, flood_to, rules};
 use crate::forward::RELAY_INTERFACE as INTERFACE;
 use crate::netlink::marked::{self, MarkedRoute};
 use crate::netlink::{self, Change};
 use crate::state::State;
-use crate::table::{Table, chain, hooked, set};
+use crate::table::{Table, base_chain, chain, set};
 use crate::{Error, Forward, HwAddr, IfName, Span, forward, sysctl};
 
 const VXLAN_ID: u32 = 0x00ff_ffff;
@@ -72,7 +72,7 @@ impl Relay {
     }
 }
 
-/// The position of a member on the link, from which its addresses and its mark follow.
+/// The number of a member on the link, from which its addresses and its mark are derived.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Endpoint(u16);
 
@@ -124,7 +124,7 @@ impl Host {
             return Ok(());
         };
         state.create()?;
-        // The link must not exist without the rules that keep others than members from sending through it.
+        // The link must not exist without the rules that let only members send through it.
         if let Err(error) = table.ensure(&*self.runner, &[rules::packets(&ends), chains(relay)].concat()).await {
             delete(&name).await?;
             return Err(error);
@@ -135,7 +135,7 @@ impl Host {
         marked::ensure_rules(&routes, is_our_mark).await.map_err(failed(&name, "add its routing rules"))
     }
 
-    async fn relay_ends(&self, relay: &Relay) -> Result<Option<Ends>, Error> {
+    async fn relay_ends(&self, relay: &Relay) -> Result<Option<TunnelEnds>, Error> {
         let Some(own) = relay.members.get(&relay.member) else { return Ok(None) };
         let peers = relay.peers().map(|(_, address)| address.clone()).collect();
         let span = Span { own: own.clone(), peers, ..Span::default() };
@@ -145,9 +145,9 @@ impl Host {
 }
 
 /// Returns the index of the link.
-async fn ensure_link(name: &IfName, relay: &Relay, ends: &Ends) -> Result<u32, Error> {
+async fn ensure_link(name: &IfName, relay: &Relay, ends: &TunnelEnds) -> Result<u32, Error> {
     let own = Endpoint::of(relay.member);
-    let link = make(name, VXLAN_ID, ends.local, name).await?;
+    let link = ensure_vxlan(name, VXLAN_ID, ends.local, name).await?;
     flood_to(name, link.index, &ends.peers).await?;
     if link.mac != Some(own.mac()) || link.mtu != relay.mtu || !link.up {
         let change = Change { mac: Some(own.mac()), mtu: Some(relay.mtu), up: true, ..Change::default() };
@@ -165,9 +165,9 @@ async fn ensure_link(name: &IfName, relay: &Relay, ends: &Ends) -> Result<u32, E
 }
 
 fn chains(relay: &Relay) -> Vec<String> {
-    // The link is no way for guests or others to reach the members themselves.
+    // Guests and outside hosts must not reach the members' own addresses on the link.
     let to_members = [format!("oifname \"{INTERFACE}\" ip daddr {SUBNET} drop")];
-    let guard = hooked("guard", "filter hook forward priority filter", &to_members);
+    let guard = base_chain("guard", "filter hook forward priority filter", &to_members);
     if relay.forwards.is_empty() {
         return guard.into_iter().collect();
     }
@@ -184,12 +184,12 @@ fn chains(relay: &Relay) -> Vec<String> {
     let unmark = [format!("oifname \"{INTERFACE}\" meta mark set 0")];
     let hooks = [
         guard,
-        hooked("inward", "nat hook prerouting priority dstnat + 1", &from_routed),
-        hooked("inward_own", "nat hook output priority -99", &["jump forwards".to_owned()]),
-        hooked("steer", "filter hook prerouting priority dstnat + 10", &incoming),
-        hooked("steer_own", "route hook output priority -90", &["goto choose_member".to_owned()]),
-        hooked("sources", "nat hook postrouting priority srcnat - 10", &sources(relay)),
-        hooked("clear_mark", "filter hook postrouting priority srcnat + 10", &unmark),
+        base_chain("inward", "nat hook prerouting priority dstnat + 1", &from_routed),
+        base_chain("inward_own", "nat hook output priority -99", &["jump forwards".to_owned()]),
+        base_chain("steer", "filter hook prerouting priority dstnat + 10", &incoming),
+        base_chain("steer_own", "route hook output priority -90", &["goto choose_member".to_owned()]),
+        base_chain("sources", "nat hook postrouting priority srcnat - 10", &sources(relay)),
+        base_chain("clear_mark", "filter hook postrouting priority srcnat + 10", &unmark),
     ];
     let called =
         [chain("forwards", &forwards), chain("arriving", &arriving), chain("choose_member", &choose_member(relay))];

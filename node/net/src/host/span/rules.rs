@@ -12,9 +12,9 @@
 use basalt_model::network::span::PORT;
 use basalt_runtime::CommandRunner;
 
-use super::Ends;
+use super::TunnelEnds;
 use crate::state::State;
-use crate::table::{Table, chain, hooked, set};
+use crate::table::{Table, base_chain, chain, set};
 use crate::{BridgeSpec, Error, IfName};
 
 const FAMILIES: [&str; 2] = ["inet", "bridge"];
@@ -23,7 +23,8 @@ pub(super) async fn ensure(
     runner: &dyn CommandRunner,
     state: &State,
     spec: &BridgeSpec,
-    (tunnel, ends): (&IfName, &Ends),
+    tunnel: &IfName,
+    ends: &TunnelEnds,
 ) -> Result<(), Error> {
     for (family, chains) in FAMILIES.into_iter().zip([packets(ends), frames(spec, tunnel, ends)]) {
         let state = state.part(family);
@@ -45,12 +46,12 @@ fn table<'a>(family: &'static str, state: &'a State, bridge: &'a IfName) -> Tabl
 }
 
 /// Matches packets whose `side` is a member.
-fn member(side: &str, ends: &Ends) -> String {
+fn member(side: &str, ends: &TunnelEnds) -> String {
     let family = if ends.local.is_ipv4() { "ip" } else { "ip6" };
     format!("{family} {side} {}", set(ends.peers.iter().chain([&ends.local])))
 }
 
-pub(super) fn packets(ends: &Ends) -> Vec<String> {
+pub(super) fn packets(ends: &TunnelEnds) -> Vec<String> {
     let from = member("saddr", ends);
     let to = member("daddr", ends);
     let tunnel = [
@@ -60,11 +61,11 @@ pub(super) fn packets(ends: &Ends) -> Vec<String> {
         "fib daddr type != unicast drop".to_owned(),
     ];
     let entry =
-        hooked("prerouting", "filter hook prerouting priority filter", &[format!("udp dport {PORT} jump tunnel")]);
+        base_chain("prerouting", "filter hook prerouting priority filter", &[format!("udp dport {PORT} jump tunnel")]);
     [chain("tunnel", &tunnel)].into_iter().chain(entry).collect()
 }
 
-fn frames(spec: &BridgeSpec, tunnel: &IfName, ends: &Ends) -> Vec<String> {
+fn frames(spec: &BridgeSpec, tunnel: &IfName, ends: &TunnelEnds) -> Vec<String> {
     let Some(span) = &spec.span else { return Vec::new() };
     let from = format!("iifname \"{tunnel}\"");
     let to = format!("oifname \"{tunnel}\"");
@@ -85,10 +86,10 @@ fn frames(spec: &BridgeSpec, tunnel: &IfName, ends: &Ends) -> Vec<String> {
         isolation.push(format!("{to} iifname {ports} ether daddr {macs} drop"));
     }
     let chains = [
-        hooked("prerouting", "filter hook prerouting priority -300", &[forged]),
-        hooked("input", "filter hook input priority -200", &[format!("{from} drop")]),
-        hooked("forward", "filter hook forward priority -200", &isolation),
-        hooked("postrouting", "filter hook postrouting priority 300", &local),
+        base_chain("prerouting", "filter hook prerouting priority -300", &[forged]),
+        base_chain("input", "filter hook input priority -200", &[format!("{from} drop")]),
+        base_chain("forward", "filter hook forward priority -200", &isolation),
+        base_chain("postrouting", "filter hook postrouting priority 300", &local),
     ];
     chains.into_iter().flatten().collect()
 }

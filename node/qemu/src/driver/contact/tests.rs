@@ -75,7 +75,7 @@ async fn found(
         prefix: "test".into(),
         runner: Arc::new(ScriptedRunner::new()),
         layout: Layout::default(),
-        sought: Sought::default(),
+        pending_contacts: PendingContacts::default(),
         calls: Calls::default(),
         migration_events: tokio::sync::Notify::new(),
         allocations: crate::driver::Allocations::default(),
@@ -106,7 +106,7 @@ async fn found(
         }
     };
     tokio::select! {
-        () = seek(&host, id, device, time_limit) => {}
+        () = establish_contact(&host, id, device, time_limit) => {}
         () = engine(qmp, &counts, has_written) => panic!("QEMU has ended"),
         () = program => panic!("the program has ended"),
     }
@@ -118,14 +118,14 @@ async fn found(
 
 #[test]
 fn a_guest_is_reserved_for_the_latest_task() {
-    let sought = Sought::default();
+    let pending_contacts = PendingContacts::default();
     let id = "00000000-0000-4000-8000-000000000001".parse().unwrap();
-    let first = sought.add(id);
-    let second = sought.add(id);
+    let first = pending_contacts.add(id);
+    let second = pending_contacts.add(id);
     drop(first);
-    assert!(sought.contains(id));
+    assert!(pending_contacts.contains(id));
     drop(second);
-    assert!(!sought.contains(id));
+    assert!(!pending_contacts.contains(id));
 }
 
 #[tokio::test]

@@ -2,10 +2,10 @@
 //!
 //! ```text
 //!   limits.memory   less than at its start   the guest gives back the difference (balloon)
-//!                   more                     it takes the difference from another device: see `hardware::headroom`
+//!                   more                     it takes the difference from virtio-mem: see `hardware::headroom`
 //! ```
-//! Kernels may leave new memory unused until instructed to use it, and a reboot resets that. They should use it only
-//! for movable data, so that they can return it.
+//! A guest kernel may leave new memory offline until it is asked to use it, and a reboot resets that. The memory is
+//! onlined as movable, so that the guest can return it.
 
 use std::time::{Duration, Instant};
 
@@ -17,37 +17,37 @@ use crate::driver::{CONNECT_TIMEOUT, Host, QemuDriver, qmp_error};
 use crate::hardware::{self, Headroom, MORE_MEMORY};
 use crate::qmp::{Balloon, MemoryDeviceData, Qmp, QmpError, QomSet, QueryBalloon, QueryMemoryDevices};
 
-const LIMIT: &str = "apply limits.memory";
-/// How long a guest may go without taking or returning any, and how often that is checked.
+const STEP: &str = "apply limits.memory";
+/// Time limit for a resize that makes no progress, and the interval at which progress is checked.
 const TIMEOUT: Duration = Duration::from_secs(5);
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// Delays between attempts to reach the agent of a guest that reboots.
-const RETRY: Duration = Duration::from_secs(2);
-const MAX_RETRY: Duration = Duration::from_secs(30);
-/// Makes the kernel use the memory that it has, and that it will get.
-const USE: &str = "cd /sys/devices/system/memory && echo online_movable >auto_online_blocks || exit
+const RETRY_INTERVAL: Duration = Duration::from_secs(2);
+const MAX_RETRY_INTERVAL: Duration = Duration::from_secs(30);
+/// Script that onlines all memory blocks of the guest, including future ones.
+const ONLINE_SCRIPT: &str = "cd /sys/devices/system/memory && echo online_movable >auto_online_blocks || exit
 for state in memory*/state; do
     if grep -q offline \"$state\"; then echo online_movable >\"$state\"; fi
 done
 true";
 
-/// What a running guest should have, in bytes.
+/// The target memory size of a running guest, in bytes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-struct Shares {
-    /// Of the memory that it started with.
-    own: u64,
-    /// Besides that.
-    more: u64,
+struct MemoryTarget {
+    /// The part of the boot memory that the balloon leaves to the guest.
+    boot: u64,
+    /// The memory from the virtio-mem device.
+    hotplugged: u64,
 }
 
-impl Shares {
+impl MemoryTarget {
     fn of(wanted: u64, at_start: u64, headroom: Option<Headroom>) -> Self {
-        let own = wanted.min(at_start);
-        Shares { own, more: headroom.map_or(0, |headroom| headroom.grants(wanted - own)) }
+        let boot = wanted.min(at_start);
+        MemoryTarget { boot, hotplugged: headroom.map_or(0, |headroom| headroom.grants(wanted - boot)) }
     }
 
     fn sum(self) -> u64 {
-        self.own + self.more
+        self.boot + self.hotplugged
     }
 
     /// Whether a guest that has `found` bytes has the requested amount. Guests take and return whole blocks, and not
@@ -57,76 +57,78 @@ impl Shares {
     }
 }
 
-/// A running guest that was asked to take memory, or to return some.
+/// A memory resize that a running guest was asked to perform.
 #[derive(Debug)]
 pub(in crate::driver) struct Resizing {
-    shares: Shares,
-    /// Why it gets the rest only at its next start.
-    late: Option<String>,
+    target: MemoryTarget,
+    /// Message for the user if the full size takes effect only at the next start.
+    deferred: Option<String>,
 }
 
 impl QemuDriver {
-    /// Asks a running guest to have as much memory as its limit says, as far as it can.
+    /// Asks a running guest to resize its memory to its limit, as far as its headroom allows.
     pub(in crate::driver) async fn limit_memory(&self, guest: &GuestSpec) -> Result<Resizing, Error> {
         let id = guest.id;
         let wanted = hardware::memory(guest);
         let record = self.host.vm_record(id)?;
         let headroom = record.devices.as_ref().and_then(|devices| devices.headroom);
-        let mut shares = Shares::of(wanted, record.memory, headroom);
+        let mut target = MemoryTarget::of(wanted, record.memory, headroom);
         let asked = async {
             let mut qmp = self.qmp(id).await?;
-            qmp.run(&Balloon { value: shares.own }).await?;
+            qmp.run(&Balloon { value: target.boot }).await?;
             more_memory(&mut qmp).await
         };
-        let device = asked.await.map_err(qmp_error(id, LIMIT))?;
+        let device = asked.await.map_err(qmp_error(id, STEP))?;
         let mut why = "";
         let mut until = "at";
         if let Some(device) = device {
-            // Otherwise it would keep the new memory for nothing, and Linux even refuses most of it.
-            if shares.more > device.size && self.host.run_in_guest(id, USE, &[]).await != Some(0) {
-                shares.more = device.size;
-                // This is repeated, and may succeed once the guest has booted.
-                (why, until) = ("its agent is not responding: ", "soon, or at");
+            // Without onlining, the new memory would stay unused, and Linux even refuses most of it.
+            if target.hotplugged > device.size && self.host.run_in_guest(id, ONLINE_SCRIPT, &[]).await != Some(0) {
+                target.hotplugged = device.size;
+                // The change is retried, and may succeed once the guest has booted.
+                why = "its agent is not responding: ";
+                until = "soon, or at";
             }
-            if shares.more != device.requested_size {
+            if target.hotplugged != device.requested_size {
                 let path = format!("/machine/peripheral/{MORE_MEMORY}");
-                let set = QomSet { path, property: "requested-size", value: shares.more.into() };
+                let set = QomSet { path, property: "requested-size", value: target.hotplugged.into() };
                 let asked = async { self.qmp(id).await?.run(&set).await };
-                asked.await.map_err(qmp_error(id, LIMIT))?;
+                asked.await.map_err(qmp_error(id, STEP))?;
             }
         }
-        let late = (!shares.is_reached(wanted))
+        let deferred = (!target.is_reached(wanted))
             .then(|| format!("{why}the VM gets {} MiB {until} its next start", wanted >> 20));
-        Ok(Resizing { shares, late })
+        Ok(Resizing { target, deferred })
     }
 
-    /// Waits until the guest has followed.
+    /// Waits until the guest has reached the requested size.
     ///
     /// # Errors
-    /// It does not, or has another amount until its next start.
+    /// The guest makes no progress, or gets the full size only at its next start.
     pub(in crate::driver) async fn resized(&self, id: InstanceId, asked: Resizing) -> Result<(), Error> {
-        let Resizing { shares, late } = asked;
-        let failed = |detail: String| Error::Step { id, doing: LIMIT, detail, source: None };
+        let Resizing { target, deferred } = asked;
+        let failed = |detail: String| Error::Step { id, doing: STEP, detail, source: None };
         let mut last = 0;
         let mut since = Instant::now();
         loop {
             let looked = async { memory_size(&mut self.qmp(id).await?).await };
-            let found = looked.await.map_err(qmp_error(id, LIMIT))?;
-            if shares.is_reached(found) {
-                return late.map_or(Ok(()), |late| Err(failed(late)));
+            let found = looked.await.map_err(qmp_error(id, STEP))?;
+            if target.is_reached(found) {
+                return deferred.map_or(Ok(()), |deferred| Err(failed(deferred)));
             }
             if found != last {
-                (last, since) = (found, Instant::now());
+                last = found;
+                since = Instant::now();
             }
             if since.elapsed() > TIMEOUT {
-                return Err(failed(stuck(found, shares).to_owned()));
+                return Err(failed(stall_reason(found, target).to_owned()));
             }
             tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
 }
 
-fn stuck(found: u64, wanted: Shares) -> &'static str {
+fn stall_reason(found: u64, wanted: MemoryTarget) -> &'static str {
     if found > wanted.sum() {
         "the guest does not give memory back: it may need it, or have no balloon driver. The limit applies in full \
              at its next start"
@@ -136,7 +138,7 @@ fn stuck(found: u64, wanted: Shares) -> &'static str {
     }
 }
 
-/// The device from which a guest takes more memory, if it has one.
+/// Returns the guest's virtio-mem device, if it has one.
 async fn more_memory(qmp: &mut Qmp) -> Result<Option<MemoryDeviceData>, QmpError> {
     let mut found = qmp.run(&QueryMemoryDevices {}).await?.into_iter().map(|device| device.data);
     Ok(found.find(|device| device.id.as_deref() == Some(MORE_MEMORY)))
@@ -144,8 +146,8 @@ async fn more_memory(qmp: &mut Qmp) -> Result<Option<MemoryDeviceData>, QmpError
 
 /// How much memory a guest has, in bytes.
 pub(in crate::driver) async fn memory_size(qmp: &mut Qmp) -> Result<u64, QmpError> {
-    let own = qmp.run(&QueryBalloon {}).await?.actual;
-    Ok(own + more_memory(qmp).await?.map_or(0, |device| device.size))
+    let boot = qmp.run(&QueryBalloon {}).await?.actual;
+    Ok(boot + more_memory(qmp).await?.map_or(0, |device| device.size))
 }
 
 /// Whether a guest has more memory than it was started with, or is about to take some.
@@ -160,8 +162,8 @@ pub(in crate::driver) async fn use_memory(host: &Host, id: InstanceId) {
     if !matches!(asked.await, Ok(Some(device)) if device.requested_size > 0) {
         return;
     }
-    let mut backoff = Backoff::new(RETRY, MAX_RETRY);
-    while host.run_in_guest(id, USE, &[]).await != Some(0) {
+    let mut backoff = Backoff::new(RETRY_INTERVAL, MAX_RETRY_INTERVAL);
+    while host.run_in_guest(id, ONLINE_SCRIPT, &[]).await != Some(0) {
         tokio::time::sleep(backoff.next_delay()).await;
     }
 }
@@ -176,8 +178,8 @@ mod tests {
     fn a_guest_keeps_its_own_memory_and_takes_the_rest() {
         let headroom = Some(Headroom { processors: 1, memory: 3072 * MIB });
         let of = |wanted: u64, headroom| {
-            let Shares { own, more } = Shares::of(wanted * MIB, 1024 * MIB, headroom);
-            (own / MIB, more / MIB)
+            let MemoryTarget { boot, hotplugged } = MemoryTarget::of(wanted * MIB, 1024 * MIB, headroom);
+            (boot / MIB, hotplugged / MIB)
         };
         assert_eq!([of(512, headroom), of(1024, headroom), of(2048, headroom)], [(512, 0), (1024, 0), (1024, 1024)]);
         assert_eq!([of(9000, headroom), of(2048, None)], [(1024, 3072), (1024, 0)]);
@@ -185,10 +187,10 @@ mod tests {
 
     #[test]
     fn what_does_not_happen_is_reported() {
-        let shares = Shares { own: 1024 * MIB, more: 1024 * MIB };
-        assert!(shares.is_reached(2040 * MIB) && shares.is_reached(2050 * MIB));
-        assert!(!shares.is_reached(1024 * MIB) && !shares.is_reached(3072 * MIB));
-        assert!(stuck(1024 * MIB, shares).contains("does not take all of it"));
-        assert!(stuck(3072 * MIB, shares).contains("does not give memory back"));
+        let target = MemoryTarget { boot: 1024 * MIB, hotplugged: 1024 * MIB };
+        assert!(target.is_reached(2040 * MIB) && target.is_reached(2050 * MIB));
+        assert!(!target.is_reached(1024 * MIB) && !target.is_reached(3072 * MIB));
+        assert!(stall_reason(1024 * MIB, target).contains("does not take all of it"));
+        assert!(stall_reason(3072 * MIB, target).contains("does not give memory back"));
     }
 }

@@ -14,21 +14,21 @@ use crate::driver::QemuDriver;
 use crate::driver::vm_record::VmRecord;
 use crate::qmp::{DeviceAdd, ProcessorSlot, Qmp, QmpError, QueryHotpluggableCpus, QueryKvm};
 
-const LIMIT: &str = "apply limits.cpu";
+const STEP: &str = "apply limits.cpu";
 /// How long a guest may take to release a processor, and to use new ones.
 const TIMEOUT: Duration = Duration::from_secs(4);
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
-/// Kernels may leave new processors alone. Succeeds once as many work as the argument says.
-const USE: &str = r#"for cpu in /sys/devices/system/cpu/cpu[0-9]*/online; do
+/// Script that onlines all CPUs, which not every kernel does by itself. Succeeds if at least `$1` CPUs are online.
+const ONLINE_SCRIPT: &str = r#"for cpu in /sys/devices/system/cpu/cpu[0-9]*/online; do
     grep -q 1 "$cpu" || echo 1 >"$cpu"
 done
 [ "$(grep -c ^processor /proc/cpuinfo)" -ge "$1" ]"#;
 
 impl QemuDriver {
-    /// Gives a running VM its number of processors, as far as it has slots for them.
+    /// Hot-plugs or unplugs CPUs until a running VM has its configured number, as far as it has slots for them.
     ///
     /// # Errors
-    /// Says why it has another number until its next start.
+    /// The configured number takes effect only later. The error gives the reason.
     pub(in crate::driver) async fn change_processors(&self, guest: &GuestSpec) -> Result<(), Error> {
         let id = guest.id;
         let wanted = guest.vm()?.processors;
@@ -36,7 +36,7 @@ impl QemuDriver {
         let unit = if wanted == 1 { "CPU" } else { "CPUs" };
         let waits = |why: &str, until: &str| {
             let detail = format!("{why}: the VM gets {wanted} {unit} {until}");
-            Error::Step { id, doing: LIMIT, detail, source: None }
+            Error::Step { id, doing: STEP, detail, source: None }
         };
         let late = |why: &str| waits(why, "at its next start");
         let headroom = record.devices.as_ref().and_then(|devices| devices.headroom);
@@ -45,13 +45,13 @@ impl QemuDriver {
             None if wanted == record.processors => return Ok(()),
             None => return Err(late("it has no CPU hot-plug slots")),
         };
-        let changed = async { fill(&mut self.qmp(id).await?, count).await };
+        let changed = async { set_processor_count(&mut self.qmp(id).await?, count).await };
         changed.await.map_err(|error: BoxError| late(&chain(&*error)))?;
         if count > record.processors {
-            // This is repeated, and may succeed once the guest has booted.
+            // The change is retried, and may succeed once the guest has booted.
             self.use_processors(id, count).await.map_err(|why| waits(why, "soon, or at its next start"))?;
         }
-        // Only now: an attempt that has failed before this is repeated.
+        // Update the record last, so that a failed attempt is retried.
         let record = VmRecord { processors: count, ..record };
         record.write(&self.directory(id)).map_err(step(id, "write the record"))?;
         if count < wanted { Err(late(&format!("it has slots for {count}"))) } else { Ok(()) }
@@ -61,9 +61,9 @@ impl QemuDriver {
     async fn use_processors(&self, id: InstanceId, count: u32) -> Result<(), &'static str> {
         let begun = Instant::now();
         loop {
-            match self.host.run_in_guest(id, USE, &[&count.to_string()]).await {
+            match self.host.run_in_guest(id, ONLINE_SCRIPT, &[&count.to_string()]).await {
                 Some(0) => return Ok(()),
-                // It may not have seen them yet.
+                // The guest kernel may not have detected the new CPUs yet.
                 Some(_) if begun.elapsed() < TIMEOUT => tokio::time::sleep(POLL_INTERVAL).await,
                 Some(_) => return Err("the guest OS is not using the new CPUs"),
                 None => return Err("its agent is not responding, so the guest OS may not use the new CPUs"),
@@ -79,7 +79,7 @@ pub(in crate::driver) async fn count_processors(qmp: &mut Qmp) -> Result<u32, Qm
 }
 
 /// Makes sure that exactly the first `count` slots have a processor.
-async fn fill(qmp: &mut Qmp, count: u32) -> Result<(), BoxError> {
+async fn set_processor_count(qmp: &mut Qmp, count: u32) -> Result<(), BoxError> {
     let mut slots = qmp.run(&QueryHotpluggableCpus {}).await?;
     slots.sort_by_key(place);
     let (wanted, surplus) = slots.split_at(slots.len().min(usize::try_from(count).unwrap_or(usize::MAX)));
@@ -97,7 +97,7 @@ async fn fill(qmp: &mut Qmp, count: u32) -> Result<(), BoxError> {
     }
     let surplus: Vec<&String> = surplus.iter().rev().filter_map(|slot| slot.qom_path.as_ref()).collect();
     if !surplus.is_empty() && !qmp.run(&QueryKvm {}).await?.enabled {
-        // QEMU counts those that it has emulated in all, and ends if there is one too many.
+        // QEMU counts all CPUs that it has ever emulated for the VM, and exits if a later hot-plug exceeds the maximum.
         return Err("an emulated VM does not support CPU hot-unplug".into());
     }
     for processor in surplus {
@@ -106,7 +106,7 @@ async fn fill(qmp: &mut Qmp, count: u32) -> Result<(), BoxError> {
     Ok(())
 }
 
-/// Where a slot is. QEMU may not name all parts of that.
+/// Returns the position of a slot in the CPU topology. QEMU may omit some levels.
 fn place(slot: &ProcessorSlot) -> [Option<u64>; 5] {
     ["socket-id", "die-id", "module-id", "core-id", "thread-id"].map(|part| slot.props[part].as_u64())
 }
@@ -193,7 +193,7 @@ mod tests {
             let mut qmp = Qmp::connect(&path, TIMEOUT).await.unwrap();
             let mut failed = None;
             for count in counts {
-                failed = fill(&mut qmp, *count).await.err().map(|error| error.to_string());
+                failed = set_processor_count(&mut qmp, *count).await.err().map(|error| error.to_string());
                 assert_eq!(count_processors(&mut qmp).await.unwrap() == *count, failed.is_none());
             }
             failed

@@ -40,7 +40,7 @@ impl Allocations {
     /// Counts an allocation until the result is dropped. `available` returns the bytes that the host can provide.
     ///
     /// # Errors
-    /// It does not fit beside the others.
+    /// The host lacks the memory for this allocation in addition to the others.
     fn reserve(&self, wanted: Allocation, available: impl FnOnce() -> u64) -> Result<Arc<Allocation>, Error> {
         let mut all = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         all.retain(|allocation| allocation.strong_count() > 0);

@@ -1,4 +1,4 @@
-//! Copies what a VM changes on a disk, while it runs and for the last time while it is paused.
+//! Copies the changed blocks of a disk: repeatedly while the VM runs, and a last time while it is paused.
 //!
 //! ```text
 //!   first node, which the VM uses       bitmap `changes`: all writes since the last copy
@@ -10,7 +10,7 @@
 //! writes would wait for the target, and fail if the connection is lost. So a copy may contain a partial write, but
 //! that write is in the next copy.
 //!
-//! **Failure.** What a copy does not take stays in its bitmap, and the next one begins with it.
+//! **Failure.** Blocks that a failed copy did not transfer stay in its bitmap, and the next copy includes them.
 
 use std::fs::File;
 use std::path::{Path, PathBuf};
@@ -18,7 +18,7 @@ use std::path::{Path, PathBuf};
 use basalt_driver::Medium;
 use serde_json::{Value, json};
 
-use super::{CHANGES, POLL, ROOT, SOON};
+use super::{CHANGES, MIN_POLL_INTERVAL, POLL_INTERVAL, ROOT};
 use crate::driver::CONNECT_TIMEOUT;
 use crate::hardware::{Drive, guest_name};
 use crate::qmp::{
@@ -26,12 +26,12 @@ use crate::qmp::{
     QmpError, QueryJobs, Transaction,
 };
 
-/// The root disk on the target, and the job that copies to it.
-const THERE: &str = "new-home";
-/// The second node of the root disk.
-const HERE: &str = "old-home";
+/// Name of the node for the target's root disk, and of the job that copies to it.
+const TARGET_ROOT_NODE: &str = "new-home";
+/// Name of the second node of the root disk.
+const SECOND_ROOT_NODE: &str = "old-home";
 
-/// A disk as it is read for its copies.
+/// Returns the read-only variant of a disk, from which its changes are copied.
 pub(super) fn second(drive: &Drive) -> Drive {
     Drive { readonly: true, medium: Medium::Shared, ..drive.clone() }
 }
@@ -46,7 +46,7 @@ pub(super) enum Source {
     Node(String),
 }
 
-/// A disk of a VM that is copied.
+/// The incremental copy of one disk.
 #[derive(Debug)]
 pub(super) struct Changes {
     /// QEMU's control socket.
@@ -56,17 +56,17 @@ pub(super) struct Changes {
 }
 
 impl Changes {
-    /// The disk on the target, and the job that copies to it.
-    fn there(&self) -> String {
-        self.named(THERE, "there-")
+    /// Returns the name of the node for the target's disk, and of the job that copies to it.
+    fn target_node(&self) -> String {
+        self.named(TARGET_ROOT_NODE, "there-")
     }
 
-    /// The second node of the disk.
-    fn here(&self) -> String {
-        self.named(HERE, "here-")
+    /// Returns the name of the second node of the disk.
+    fn second_node(&self) -> String {
+        self.named(SECOND_ROOT_NODE, "here-")
     }
 
-    /// The `prefix` takes the place of that of the first node, whose name may be as long as QEMU allows.
+    /// `prefix` replaces the prefix of the first node's name, because that name may already have QEMU's maximum length.
     fn named(&self, of_root: &str, prefix: &str) -> String {
         if self.device == ROOT {
             of_root.to_owned()
@@ -79,19 +79,19 @@ impl Changes {
         Qmp::connect(&self.socket, CONNECT_TIMEOUT).await
     }
 
-    /// Connects QEMU to the target's disk at `server`. `disk` is the [`second`] one here.
+    /// Connects QEMU to the target's disk at `server`, and adds the second node for the local `disk`.
     pub(super) async fn connect(&self, server: &Path, disk: &Drive, source: &Source) -> Result<(), QmpError> {
         let mut qmp = self.qmp().await?;
         self.forget(&mut qmp).await?;
         let server = json!({ "type": "unix", "path": server });
         // Zeros that are read, because the guest wrote them or the disk does not report holes, are sent as holes too.
         let node = json!({
-            "driver": "nbd", "node-name": self.there(), "server": server, "export": self.device, "discard": "unmap",
+            "driver": "nbd", "node-name": self.target_node(), "server": server, "export": self.device, "discard": "unmap",
             "detect-zeroes": "unmap",
         });
         qmp.run(&BlockdevAdd { node }).await?;
         let named = |mut node: Value| {
-            node["node-name"] = self.here().into();
+            node["node-name"] = self.second_node().into();
             node
         };
         match source {
@@ -103,13 +103,13 @@ impl Changes {
                 qmp.run(&BlockdevAdd { node }).await?;
             }
         }
-        qmp.run(&BlockDirtyBitmapAdd { node: self.here(), name: CHANGES }).await.map(drop)
+        qmp.run(&BlockDirtyBitmapAdd { node: self.second_node(), name: CHANGES }).await.map(drop)
     }
 
-    /// Copies once what has changed, at most `rate` bytes per second. The inner error is that of the copy.
+    /// Copies the changed blocks once, at most `rate` bytes per second. The inner error is that of the backup job.
     pub(super) async fn copy(&self, rate: Option<u64>) -> Result<Result<(), String>, QmpError> {
         let mut job = json!({
-            "job-id": self.there(), "device": self.here(), "target": self.there(), "sync": "bitmap", "bitmap": CHANGES,
+            "job-id": self.target_node(), "device": self.second_node(), "target": self.target_node(), "sync": "bitmap", "bitmap": CHANGES,
             "bitmap-mode": "on-success", "auto-dismiss": false,
         });
         if let Some(rate) = rate {
@@ -117,10 +117,11 @@ impl Changes {
         }
         let mut qmp = self.qmp().await?;
         if self.find(&mut qmp).await?.is_some() {
-            // Nobody waits for that copy any more. The VM may be paused by now, and must not wait for its former speed.
+            // An abandoned job still runs. Update its rate limit: the VM may be paused by now, and must not wait for
+            // it.
             let speed = rate.unwrap_or(0);
-            match qmp.run(&BlockJobSetSpeed { device: self.there(), speed }).await {
-                // It has just ended.
+            match qmp.run(&BlockJobSetSpeed { device: self.target_node(), speed }).await {
+                // The job has just ended.
                 Ok(_) | Err(QmpError::Refused { .. }) => {}
                 Err(error) => return Err(error),
             }
@@ -130,7 +131,7 @@ impl Changes {
         }
         qmp.run(&Transaction { actions: self.take() }).await?;
         qmp.run(&BlockdevBackup { job }).await?;
-        // QEMU serves nobody else until then.
+        // QEMU serves only one QMP connection at a time.
         drop(qmp);
         Ok(match self.ended().await? {
             Some(Job { error, .. }) => error.map_or(Ok(()), Err),
@@ -140,46 +141,46 @@ impl Changes {
 
     /// Waits until the job has ended, and returns it. `None` if there is none.
     async fn ended(&self) -> Result<Option<Job>, QmpError> {
-        let mut pause = SOON;
+        let mut pause = MIN_POLL_INTERVAL;
         loop {
             let mut qmp = self.qmp().await?;
             let Some(job) = self.find(&mut qmp).await? else { return Ok(None) };
             if job.status == "concluded" {
-                qmp.run(&JobDismiss { id: self.there() }).await?;
+                qmp.run(&JobDismiss { id: self.target_node() }).await?;
                 return Ok(Some(job));
             }
             drop(qmp);
             tokio::time::sleep(pause).await;
-            pause = (pause * 2).min(POLL);
+            pause = (pause * 2).min(POLL_INTERVAL);
         }
     }
 
-    /// Moves the changes of the disk to the bitmap of the next copy.
+    /// Returns the transaction actions that move the disk's dirty bits to the bitmap of the next copy.
     fn take(&self) -> Value {
         let changed = json!({ "node": guest_name(&self.device), "name": CHANGES });
         json!([
             {
                 "type": "block-dirty-bitmap-merge",
-                "data": { "node": self.here(), "target": CHANGES, "bitmaps": [changed] },
+                "data": { "node": self.second_node(), "target": CHANGES, "bitmaps": [changed] },
             },
             { "type": "block-dirty-bitmap-clear", "data": changed },
         ])
     }
 
     async fn find(&self, qmp: &mut Qmp) -> Result<Option<Job>, QmpError> {
-        Ok(qmp.run(&QueryJobs {}).await?.into_iter().find(|job| job.id == self.there()))
+        Ok(qmp.run(&QueryJobs {}).await?.into_iter().find(|job| job.id == self.target_node()))
     }
 
     /// Ends the copy in progress, if any, and disconnects QEMU from the target.
     pub(super) async fn forget(&self, qmp: &mut Qmp) -> Result<(), QmpError> {
         while let Some(job) = self.find(qmp).await? {
             let ended = match job.status.as_str() {
-                "concluded" => qmp.run(&JobDismiss { id: self.there() }).await,
-                _ => qmp.run(&JobCancel { id: self.there() }).await,
+                "concluded" => qmp.run(&JobDismiss { id: self.target_node() }).await,
+                _ => qmp.run(&JobCancel { id: self.target_node() }).await,
             };
             match ended {
-                // It changes its state by itself.
-                Ok(_) | Err(QmpError::Refused { .. }) => tokio::time::sleep(SOON).await,
+                // The job changes its status asynchronously, so a refusal is retried.
+                Ok(_) | Err(QmpError::Refused { .. }) => tokio::time::sleep(MIN_POLL_INTERVAL).await,
                 Err(error) => return Err(error),
             }
         }
@@ -188,7 +189,7 @@ impl Changes {
 
     /// Disconnects QEMU from the target, whose disk is then completely written.
     pub(super) async fn disconnect(&self, qmp: &mut Qmp) -> Result<(), QmpError> {
-        for node_name in [self.there(), self.here()] {
+        for node_name in [self.target_node(), self.second_node()] {
             qmp.remove(&BlockdevDel { node_name }).await?;
         }
         Ok(())

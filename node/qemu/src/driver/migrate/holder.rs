@@ -41,7 +41,7 @@ impl Holder {
         Ok(holder)
     }
 
-    /// Also returns the input of the process.
+    /// Returns the handle, and the socket to use as the holder's standard input.
     fn new(listener: UnixListener) -> io::Result<(Self, UnixStream)> {
         let (released, lifeline) = io::pipe()?;
         let (reply, theirs) = UnixStream::pair()?;

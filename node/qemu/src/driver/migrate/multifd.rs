@@ -22,21 +22,21 @@ use tokio::io::{AsyncBufReadExt, BufReader};
 use tokio::net::UnixStream;
 
 use super::holder::Holder;
-use super::{SOON, copy, pair, pump};
+use super::{MIN_POLL_INTERVAL, copy, pair, pump};
 use crate::qmp::{Getfd, MigrateSetCapabilities, MigrateSetParameters, Qmp, QmpError};
 
 /// Earlier major versions of QEMU have races when a migration with multifd fails, which can end or block the source.
 pub(super) const MIN_VERSION: u32 = 9;
 const NAME: &str = "memory of a VM";
 
-/// The lines for the memory.
+/// The connections that carry the memory.
 pub(super) struct MemoryLines {
     pub(super) main: Box<dyn ByteStream>,
     pub(super) channels: Vec<Box<dyn ByteStream>>,
     pub(super) compress: bool,
 }
 
-/// QEMU's end of these.
+/// QEMU's end of the memory connections.
 #[derive(Debug)]
 pub(super) enum Endpoint {
     Socket(File),
@@ -46,7 +46,7 @@ pub(super) enum Endpoint {
 impl Endpoint {
     /// Prepares QEMU, and returns the URI for its migration.
     pub(super) async fn prepare(self, qmp: &mut Qmp) -> Result<String, QmpError> {
-        // It stays on after an earlier migration otherwise.
+        // Always set the capability, because it persists from an earlier migration.
         let multifd = json!({ "capability": "multifd", "state": matches!(self, Endpoint::Multifd { .. }) });
         let capabilities = json!([multifd, { "capability": "events", "state": true }]);
         qmp.run(&MigrateSetCapabilities { capabilities }).await?;
@@ -66,7 +66,7 @@ impl Endpoint {
 }
 
 impl MemoryLines {
-    /// On the source: returns where the QEMU with this runtime directory and user sends to, and the task that forwards it.
+    /// On the source: returns the endpoint to which QEMU sends the memory, and the task that forwards it to the target.
     pub(super) async fn outgoing(
         self,
         runner: &dyn CommandRunner,
@@ -97,7 +97,8 @@ impl MemoryLines {
         });
         let mut engines = engines.collect::<io::Result<Vec<_>>>()?.into_iter();
         let main = copy(engines.next().ok_or(UnexpectedEof)?, self.main);
-        // Each has a task, for its encryption. Channels are not read: the target closes them before it confirms the migration.
+        // One task per channel, so that encryption runs in parallel. Channels are not read: the target closes them
+        // before it confirms the migration.
         let channels = engines.zip(self.channels).map(|(engine, line)| {
             let task = spawn(NAME, copy(engine, Box::new(tokio::io::join(tokio::io::empty(), line))));
             async { task.join().await.map_err(io::Error::other)? }
@@ -105,7 +106,8 @@ impl MemoryLines {
         tokio::try_join!(main, try_join_all(channels)).map(drop)
     }
 
-    /// The same on the target, where QEMU listens. The task ends with the lines.
+    /// On the target: returns the endpoint on which QEMU listens, and the task that forwards the connections until they
+    /// end.
     pub(super) fn incoming(self, directory: &Path, user: u32) -> io::Result<(Endpoint, Task<()>)> {
         if self.channels.is_empty() {
             return self.single();
@@ -172,7 +174,7 @@ async fn connect(
             match UnixStream::connect(path).await {
                 // QEMU does not listen yet, or has not accepted the earlier ones.
                 Err(error) if matches!(error.kind(), NotFound | ConnectionRefused | WouldBlock) => {
-                    tokio::time::sleep(SOON).await
+                    tokio::time::sleep(MIN_POLL_INTERVAL).await
                 }
                 connected => break connected?,
             }

@@ -37,7 +37,7 @@ pub(super) async fn relay(client: Box<dyn ByteStream>, mut server: UnixStream) -
     tokio::try_join!(requests, replies).map(drop)
 }
 
-/// Copies all that a client sends, without the flag.
+/// Copies all that a client sends, and clears `NO_HOLE` in its requests.
 async fn forward(from: &mut (impl AsyncBufRead + Unpin), to: &mut (impl AsyncWrite + Unpin)) -> io::Result<()> {
     // The handshake begins with the client's flags.
     let mut unchanged = 4;
@@ -52,7 +52,7 @@ async fn forward(from: &mut (impl AsyncBufRead + Unpin), to: &mut (impl AsyncWri
             OPTION => (16, 12),
             REQUEST => (28, 24),
             EXTENDED_REQUEST => (32, 24),
-            // In a later format, headers cannot be distinguished from data.
+            // In an unknown format, headers cannot be distinguished from data.
             _ => return copy_buf(&mut magic.chain(from), to).await.map(drop),
         };
         let mut header = magic.to_vec();

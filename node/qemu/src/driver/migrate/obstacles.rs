@@ -4,9 +4,9 @@ use super::{Description, KERNEL, PROGRAM};
 use crate::hardware::HostCpu;
 use crate::vsock::INSTALL;
 
-/// Explains for what reason QEMU does not let go of a VM.
+/// Rewrites one of QEMU's migration blockers as a message for users.
 pub(super) fn explained(why: String) -> String {
-    // It advises to change an option, such as 'hv-passthrough', that only Windows has.
+    // QEMU advises changing an option such as 'hv-passthrough', which only Windows guests have.
     if why.contains("'hv-") {
         "an earlier release started it with Hyper-V enlightenments that cannot be migrated: stop it and start it again"
             .into()
@@ -15,7 +15,7 @@ pub(super) fn explained(why: String) -> String {
     }
 }
 
-/// Whether a VM has more memory than it was started with, and runs on the processor itself.
+/// Whether a VM has more memory than it was started with, and whether it uses KVM.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Growth {
     pub(super) uses_kvm: bool,
@@ -23,7 +23,8 @@ pub(super) struct Growth {
 }
 
 impl Growth {
-    /// Says why a VM that was started with `memory` bytes stays, although QEMU would let it go: see `hardware::headroom`.
+    /// Returns why a VM that started with `memory` bytes cannot migrate, although QEMU allows it: see
+    /// `hardware::headroom`.
     pub(super) fn obstacle(self, memory: u64) -> Option<String> {
         (self.has_grown && !self.uses_kvm).then(|| {
             let most = memory >> 20;
@@ -35,7 +36,7 @@ impl Growth {
 }
 
 /// Explains why this host cannot resume a VM.
-pub(super) fn unfit(there: &Description, here: &Description, host: Option<&HostCpu>) -> Option<String> {
+pub(super) fn resume_obstacle(there: &Description, here: &Description, host: Option<&HostCpu>) -> Option<String> {
     let digits = there.board.trim_start_matches("pc-q35-").split_once('.');
     let board = digits.and_then(|(major, minor)| Some((major.parse::<u32>().ok()?, minor.parse::<u32>().ok()?)));
     if board.is_none_or(|board| board > here.qemu) {
@@ -91,13 +92,13 @@ mod tests {
     }
 
     /// The verdict of a host whose QEMU offers `avx` and `sse` if its kernel shows them.
-    fn unfit(there: &Description, here: &Description) -> Option<String> {
+    fn resume_obstacle(there: &Description, here: &Description) -> Option<String> {
         let host = here.processor.clone().map(|processor| {
             let flags = serde_json::to_value(&processor).unwrap()["flags"].clone();
             let has = |name: &str| (name.to_owned(), flags.as_array().unwrap().contains(&name.into()));
             HostCpu::new(processor, &["avx", "sse"].map(has).into(), &Default::default())
         });
-        super::unfit(there, here, host.as_ref())
+        super::resume_obstacle(there, here, host.as_ref())
     }
 
     #[test]
@@ -110,8 +111,8 @@ mod tests {
             Description { board, qemu: (9, 1), processor: Some(processor), vsock: KERNEL.into(), vm }
         };
         let older = described("sse", &[]);
-        assert_eq!(unfit(&described("sse avx", &["sse"]), &older), None);
-        let refused = unfit(&described("sse", &["sse", "hv-time", "mds-no"]), &older).unwrap();
+        assert_eq!(resume_obstacle(&described("sse avx", &["sse"]), &older), None);
+        let refused = resume_obstacle(&described("sse", &["sse", "hv-time", "mds-no"]), &older).unwrap();
         assert_eq!(refused, "its processor does not support hv-time, mds-no");
     }
 
@@ -125,10 +126,10 @@ mod tests {
             vsock: "kernel".into(),
             vm,
         };
-        assert_eq!(unfit(&there, &there), None);
+        assert_eq!(resume_obstacle(&there, &there), None);
         let newer =
             Description { qemu: (10, 0), processor: Some(processor("AMD", "avx sse avx2", 48)), ..there.clone() };
-        assert_eq!(unfit(&there, &newer), None);
+        assert_eq!(resume_obstacle(&there, &newer), None);
         let emulated = Description { processor: None, ..there.clone() };
         let emulated_again = Description { processor: None, ..newer.clone() };
         for (here, why) in [
@@ -142,12 +143,12 @@ mod tests {
             (Description { processor: Some(processor("Intel", "sse avx", 43)), ..there.clone() }, "made by Intel"),
             (emulated.clone(), "no KVM"),
         ] {
-            let reported = unfit(&there, &here).unwrap_or_default();
+            let reported = resume_obstacle(&there, &here).unwrap_or_default();
             assert!(reported.contains(why), "{reported}");
         }
-        assert_eq!(unfit(&emulated, &emulated), None);
-        assert!(unfit(&emulated, &emulated_again).unwrap().contains("the same QEMU"));
-        assert!(unfit(&emulated, &there).unwrap().contains("it has KVM"));
+        assert_eq!(resume_obstacle(&emulated, &emulated), None);
+        assert!(resume_obstacle(&emulated, &emulated_again).unwrap().contains("the same QEMU"));
+        assert!(resume_obstacle(&emulated, &there).unwrap().contains("it has KVM"));
     }
 
     /// QEMU would end, and its memory be lost.

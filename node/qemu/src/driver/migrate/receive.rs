@@ -1,4 +1,4 @@
-//! The target's side.
+//! The target's side of a live migration.
 
 use std::convert::Infallible;
 use std::fs::File;
@@ -18,7 +18,9 @@ use tokio::net::UnixStream;
 use tokio::time::timeout;
 
 use super::multifd::Endpoint;
-use super::{DISK_SOCKET, Description, DiskLine, PROGRESS, READY, drives, nbd, split, went_on};
+use super::{
+    DISK_SOCKET, Description, DiskLine, PROGRESS_INTERVAL, READY, drives, nbd, progress_unless_in_state, split,
+};
 use crate::driver::{QemuDriver, qmp_error};
 use crate::hardware::{Device, Devices, Drive, Interface, guest_name, user};
 use crate::qmp::{
@@ -27,11 +29,11 @@ use crate::qmp::{
 };
 
 /// How long the connection for the memory may take to end.
-const LAST_WORDS: Duration = Duration::from_secs(1);
-/// How often the host writes to its disk what has come.
-const SYNC: Duration = Duration::from_secs(2);
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
+/// Interval at which received disk data is flushed to the host's storage.
+const FLUSH_INTERVAL: Duration = Duration::from_secs(2);
 
-/// Connects each disk once the source uses it, which it does in this order.
+/// Connects each disk to QEMU's NBD socket once the source starts to use it. The source uses them in this order.
 pub(super) async fn connect_disks(path: PathBuf, lines: Vec<DiskLine>) {
     let mut relays = Vec::new();
     for (device, mut line) in lines {
@@ -43,7 +45,7 @@ pub(super) async fn connect_disks(path: PathBuf, lines: Vec<DiskLine>) {
             Err(error) => tracing::warn!(device, %error, "cannot connect a disk of an incoming VM"),
         }
     }
-    // At once: this ends with the move of the memory.
+    // Remove the socket now, because this task is cancelled when the memory transfer ends.
     let _ = fs::remove_file(path);
     for relay in relays {
         if let Ok(Err(error)) = relay.join().await {
@@ -52,7 +54,7 @@ pub(super) async fn connect_disks(path: PathBuf, lines: Vec<DiskLine>) {
     }
 }
 
-/// Has QEMU receive the memory of a VM.
+/// Tells QEMU to start receiving the memory of a VM.
 pub(super) async fn begin(qmp: &mut Qmp, memory: Endpoint) -> Result<(), QmpError> {
     // The VM is announced to the switches when it runs here. QEMU's earlier announcements are lost, as the interfaces
     // are still down. With zero rounds, its NICs have no timer, and QEMU crashes when the guest resets them, as some
@@ -71,29 +73,30 @@ impl QemuDriver {
         let devices = Devices::like(elsewhere, own)?;
         self.clean_up(guest.id).await?;
         let (guest, hardware) = there.resumed(guest, devices, None)?;
-        self.make(&guest, &hardware, None).await?;
-        // Its network needs a moment to learn of them, and does so while the VM still runs on the source.
+        self.create_vm(&guest, &hardware, None).await?;
+        // Register the interfaces now, while the VM still runs on the source: the network needs a moment to learn them.
         for interface in hardware.devices.interfaces() {
             interface.tap().register(&*self.host.runner).await;
         }
-        // Most of the disk was just copied. Later, the VM would be paused for as long as this takes.
-        self.written(guest.id).await
+        // Flush the disk data that was just copied. At the cutover, this would prolong the pause.
+        self.flush_disks(guest.id).await
     }
 
     pub(super) async fn receive_guest(&self, id: InstanceId, lines: Lines) -> Result<(), Error> {
         let _allocation = self.reserve_memory(id).await?;
         tokio::select! {
             received = self.receive_all(id, lines) => received,
-            never = self.keep_written(id) => match never {},
+            never = self.flush_periodically(id) => match never {},
         }
     }
 
-    /// Has the host write what comes of the disk. Otherwise, the VM would be paused in the end for as long as all of it takes.
-    async fn keep_written(&self, id: InstanceId) -> Infallible {
+    /// Flushes received disk data periodically. Otherwise, the VM would be paused at the cutover until all of it is
+    /// flushed.
+    async fn flush_periodically(&self, id: InstanceId) -> Infallible {
         loop {
-            tokio::time::sleep(SYNC).await;
-            if let Err(error) = self.written(id).await {
-                // The last time is in `settle_guest`, which says so.
+            tokio::time::sleep(FLUSH_INTERVAL).await;
+            if let Err(error) = self.flush_disks(id).await {
+                // `settle_guest` does the final flush, and reports its failure.
                 tracing::debug!(instance = %id, %error, "cannot write the disk of an incoming VM");
             }
         }
@@ -128,22 +131,22 @@ impl QemuDriver {
             let event = self.host.migration_events.notified();
             let has_ended = memory.is_finished();
             let asked = async { self.qmp(id).await?.run(&QueryMigrate {}).await };
-            match asked.await.map(|seen| went_on(seen, "completed")) {
+            match asked.await.map(|seen| progress_unless_in_state(seen, "completed")) {
                 Ok(Ok(None)) => {
                     // Its last messages may still be in transit: without them, the source would consider the migration
                     // failed.
-                    let _ = timeout(LAST_WORDS, memory.join()).await;
+                    let _ = timeout(CLOSE_TIMEOUT, memory.join()).await;
                     return Ok(());
                 }
-                // With multifd, QEMU cannot notice this if it was never connected.
+                // With multifd, QEMU does not notice the loss of a connection that never reached it.
                 Ok(Ok(Some(seen))) if has_ended && seen.status.as_deref() != Some("active") => {
                     let detail = "the connection to the source has ended".to_owned();
                     return Err(Error::Step { id, doing: "receive its memory", detail, source: None });
                 }
-                Ok(Ok(Some(_))) => drop(timeout(PROGRESS, event).await),
+                Ok(Ok(Some(_))) => drop(timeout(PROGRESS_INTERVAL, event).await),
                 Ok(Err(detail)) => return Err(Error::Step { id, doing: "receive its memory", detail, source: None }),
-                // QEMU ends if what it receives makes no sense to it.
-                Err(error) => return Err(self.lost(id, error)),
+                // QEMU exits if the migration stream is invalid.
+                Err(error) => return Err(self.incoming_failure(id, error)),
             }
         }
     }
@@ -153,14 +156,14 @@ impl QemuDriver {
         let asked = async {
             let mut qmp = self.qmp(id).await?;
             match qmp.run(&NbdServerStop {}).await {
-                // It was stopped before.
+                // The NBD server was already stopped.
                 Ok(_) | Err(QmpError::Refused { .. }) => {}
                 Err(error) => return Err(error),
             }
             qmp.run(&QueryStatus {}).await
         };
         match asked.await.map_err(qmp_error(id, "disconnect its disk"))?.status {
-            RunState::Paused => self.written(id).await,
+            RunState::Paused => self.flush_disks(id).await,
             state => {
                 let detail = format!("the migration stream is incomplete ({state:?})");
                 Err(Error::Step { id, doing: "receive its memory", detail, source: None })
@@ -168,7 +171,7 @@ impl QemuDriver {
         }
     }
 
-    /// Brings up interfaces of a VM that comes here.
+    /// Brings up interfaces of an incoming VM.
     pub(super) async fn bring_up(&self, id: InstanceId, interfaces: Vec<&Interface>) -> Result<(), Error> {
         for interface in interfaces {
             let done = interface.tap().bring_up(&*self.host.runner).await;
@@ -177,14 +180,14 @@ impl QemuDriver {
         Ok(())
     }
 
-    fn lost(&self, id: InstanceId, error: QmpError) -> Error {
+    fn incoming_failure(&self, id: InstanceId, error: QmpError) -> Error {
         let log = log_tail(&self.directory(id).file("qemu.log"));
         let detail = if log.is_empty() { chain(&error) } else { log };
         Error::Step { id, doing: "receive its memory", detail, source: Some(Box::new(error)) }
     }
 
-    /// Waits until the disks that it writes to are flushed to the host's disk: the source soon deletes its copies.
-    async fn written(&self, id: InstanceId) -> Result<(), Error> {
+    /// Flushes the VM's writable disks to the host's storage: the source soon deletes its copies.
+    async fn flush_disks(&self, id: InstanceId) -> Result<(), Error> {
         let devices = self.host.vm_record(id)?.devices;
         let sync = move || drives(devices.as_ref()).filter(|drive| !drive.readonly).try_for_each(Drive::sync);
         let synced = spawn_blocking("sync disks", sync).await;

@@ -11,8 +11,8 @@ use crate::driver::recorded::{Hardware, READ};
 use crate::hardware::{Devices, Recorded};
 
 impl Description {
-    /// What a VM that resumes here with these `devices` is created from. `memory` is the directory with its memory, if
-    /// that was saved. Blocks.
+    /// Returns the spec and hardware for a VM that resumes here with these `devices`. `memory` is the directory of its
+    /// saved memory, if it resumes from a file. Blocks.
     pub(super) fn resumed(
         &self,
         guest: &GuestSpec,
@@ -21,14 +21,14 @@ impl Description {
     ) -> Result<(GuestSpec, Hardware), Error> {
         let there = &self.vm;
         let now = guest.vm()?;
-        // It has come with the disk, unless an earlier release has started the VM.
+        // The hardware record was copied with the disk, unless an earlier release started the VM.
         let last = Recorded::last(&now.state).map_err(step(guest.id, READ))?.unwrap_or_else(|| Recorded::new(None));
         let vm = Vm {
             processors: there.processors,
             firmware: there.firmware.unwrap_or(now.firmware),
             huge_pages: there.huge_pages,
             merges_memory: devices.merges_memory,
-            // That of a copy is another one.
+            // A copy of an instance with saved memory has its own vsock address.
             vsock_id: if memory.is_some() { now.vsock_id } else { there.vsock_id },
             hardware_version: last.version.clone(),
             ..now.clone()

@@ -1,11 +1,11 @@
-//! Memory of VMs on their volumes: see [`basalt_driver::Stateful`]. To QEMU, that is a move.
+//! Saves the memory of VMs on their volumes: see [`basalt_driver::Stateful`]. QEMU treats this as a migration.
 //!
 //! ```text
 //!   running VM == memory ==> file, and the VM is paused
 //!   file == memory ==> new VM, paused --> the file is deleted --> it runs
 //! ```
-//! **Failure.** The VM runs while its file is written. If nobody takes what QEMU sends, because the disk is full or the
-//! agent was killed, QEMU lets the VM run on by itself. A VM that cannot use its file has not run, and keeps it.
+//! **Failure.** The VM runs while its file is written. If the stream is not read, because the disk is full or the agent
+//! was killed, QEMU lets the VM continue. A VM that fails to load its file has not run, and keeps the file.
 
 mod write;
 
@@ -28,7 +28,7 @@ use uuid::Uuid;
 
 use super::multifd::Endpoint;
 use super::send::Afterwards;
-use super::{Description, receive, went_on};
+use super::{Description, progress_unless_in_state, receive};
 use crate::driver::recorded::Hardware;
 use crate::driver::{QemuDriver, qmp_error};
 use crate::hardware::{Device, Devices, Plugged};
@@ -41,8 +41,8 @@ const LOAD: &str = "restore its saved memory";
 const FORGET: &str = "delete its saved memory";
 /// What to do if a VM cannot use its memory.
 const REMEDY: &str = "`start --stateless` discards its saved memory";
-/// How often QEMU is asked how far it is.
-const POLL: Duration = Duration::from_millis(20);
+/// Interval at which QEMU's progress is queried.
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// The first line of a file.
 #[derive(Debug, Serialize, Deserialize)]
@@ -66,14 +66,13 @@ async fn remove(directory: PathBuf) -> io::Result<()> {
     removed.unwrap_or_else(|panicked| Err(io::Error::other(panicked)))
 }
 
-/// Names a disk that is not saved with the VM, and that would not match its memory after a while.
+/// Returns the name of a writable disk that is not saved with the VM, and could later differ from the saved memory.
 fn changing_disk(devices: &Devices) -> Option<&str> {
-    let changes =
-        |held: &&Plugged| matches!(&held.device, Device::Drive(drive) if drive.name != "root" && !drive.readonly);
-    devices.plugged.iter().find(changes).map(|held| held.device.name())
+    let changes = |attached: &&Plugged| matches!(&attached.device, Device::Drive(drive) if drive.name != "root" && !drive.readonly);
+    devices.plugged.iter().find(changes).map(|attached| attached.device.name())
 }
 
-/// The directory of a VM's own volume, from the one for its state.
+/// Returns the directory of a VM's root volume, given its state directory.
 fn volume(state: &Path) -> &Path {
     state.parent().unwrap_or(state)
 }
@@ -106,7 +105,7 @@ impl QemuDriver {
             if let Err(error) = remove(directory).await {
                 tracing::warn!(instance = %id, %error, "cannot remove the saved memory that was written so far");
             }
-            // QEMU has resumed it, but a device that was unplugged may be missing.
+            // QEMU has resumed the VM, but a device that was unplugged may be missing.
             if let Err(error) = self.stay_guest(id, Afterwards::Running).await {
                 tracing::error!(instance = %id, %error, "cannot resume the VM after failing to save its memory");
             }
@@ -124,7 +123,7 @@ impl QemuDriver {
         }
     }
 
-    /// What a VM is made from whose memory was saved. `None` if there is none.
+    /// Returns the spec and hardware for resuming a VM from its saved memory. `None` if there is no saved memory.
     pub(in crate::driver) async fn saved_guest(
         &self,
         guest: &GuestSpec,
@@ -139,13 +138,12 @@ impl QemuDriver {
         }
         let saved = there.vm.devices.as_ref().ok_or_else(|| Error::Unsupported(refuse("no devices".into())))?;
         let own = Device::each(guest, saved.revision).map(|(_, device)| device).collect::<Result<Vec<_>, _>>()?;
-        let volumes = (volume(&there.vm.state), volume(&directory));
-        let devices = Devices::as_saved(saved, own, volumes);
+        let devices = Devices::as_saved(saved, own, volume(&there.vm.state), volume(&directory));
         let devices = devices.map_err(|why| Error::Unsupported(refuse(why.to_string())))?;
         there.resumed(guest, devices, Some(directory)).map(Some)
     }
 
-    /// Gives a new VM the memory in the directory. It is paused after that.
+    /// Loads the saved memory in `directory` into a new VM, which is paused afterwards.
     pub(in crate::driver) async fn load_memory(&self, id: InstanceId, directory: PathBuf) -> Result<(), Error> {
         let (theirs, ours) = UnixStream::pair().map_err(step(id, LOAD))?;
         let theirs = File::from(OwnedFd::from(theirs));
@@ -155,7 +153,7 @@ impl QemuDriver {
         let fed = fed.unwrap_or_else(|panicked| Err(io::Error::other(panicked)));
         let why = match (loaded, fed) {
             (Ok(()), _) => return Ok(()),
-            // If QEMU has ended first, it knows why.
+            // A broken pipe means that QEMU exited first, and then QEMU's error is the cause.
             (Err(_), Err(error)) if !matches!(error.kind(), BrokenPipe | ConnectionReset) => error.to_string(),
             (Err(why), _) => why,
         };
@@ -167,18 +165,18 @@ impl QemuDriver {
             let asked = async { self.qmp(id).await?.run(&QueryMigrate {}).await };
             match asked.await {
                 Ok(seen) => {
-                    if went_on(seen, "completed")?.is_none() {
+                    if progress_unless_in_state(seen, "completed")?.is_none() {
                         return Ok(());
                     }
                 }
                 Err(QmpError::Timeout { .. }) => {}
-                // QEMU ends if what it receives makes no sense to it.
+                // QEMU exits if the migration stream is invalid.
                 Err(error) => {
                     let log = log_tail(&self.directory(id).file("qemu.log"));
                     return Err(if log.is_empty() { chain(&error) } else { log });
                 }
             }
-            tokio::time::sleep(POLL).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
 }

@@ -1,4 +1,4 @@
-//! The source's side.
+//! The source's side of a live migration.
 
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, PoisonError};
@@ -18,7 +18,10 @@ use super::allocation::Allocation;
 use super::changes::{self, Changes, Source};
 use super::multifd::{Endpoint, listen};
 use super::slowdown::Slowdown;
-use super::{CHANGES, DISK_SOCKET, PROGRESS, READY, ROOT, SOON, drives, other_drives, pump, split, went_on};
+use super::{
+    CHANGES, DISK_SOCKET, MIN_POLL_INTERVAL, PROGRESS_INTERVAL, READY, ROOT, drives, other_drives,
+    progress_unless_in_state, pump, split,
+};
 use crate::driver::layers::follow;
 use crate::driver::{CONNECT_TIMEOUT, Host, QemuDriver, qmp_error};
 use crate::hardware::{REMOTE_NODE, guest_name, user};
@@ -28,20 +31,21 @@ use crate::qmp::{
 };
 use crate::vsock;
 
-/// How long a guest may take to release its vsock device. One that is booting does not react.
+/// Time limit for a guest to release its vsock device. A booting guest does not react.
 const RELEASE_TIMEOUT: Duration = Duration::from_secs(30);
-/// How long the VM may be paused for the rest of its memory at first, in milliseconds.
-const SHORT_PAUSE: u64 = 10;
-/// Looks for changed memory during which that applies. QEMU looks once at the start, and again whenever little is left.
-const SHORT_LOOKS: u64 = 3;
-/// The pause beyond which the VM is throttled first, in milliseconds.
-pub(super) const PAUSE: u64 = 300;
-/// Looks for changed memory after which a VM that still writes too much has to be paused for longer, or is refused.
-const TIMEOUT: u64 = 12;
-/// The longest pause that QEMU accepts, in milliseconds.
-pub(super) const LONGEST_PAUSE: u64 = 2_000_000;
-/// More than any network or disk can take, in bytes per second.
-const RATE: u64 = 16 << 30;
+/// Initial downtime limit, in milliseconds.
+const INITIAL_DOWNTIME_MS: u64 = 10;
+/// Number of dirty bitmap syncs that use the initial limit. QEMU syncs at the start, and whenever little memory is
+/// left.
+const INITIAL_SYNCS: u64 = 3;
+/// Largest downtime limit that is allowed before the VM is fully throttled, in milliseconds.
+pub(super) const UNTHROTTLED_DOWNTIME_MS: u64 = 300;
+/// Number of dirty bitmap syncs after which a migration that does not converge gets a longer downtime, or fails.
+const CONVERGENCE_SYNCS: u64 = 12;
+/// The largest downtime limit that QEMU accepts, in milliseconds.
+pub(super) const MAX_DOWNTIME_MS: u64 = 2_000_000;
+/// Bandwidth limit in bytes per second. It exceeds any network or disk, so it is effectively no limit.
+const MAX_BANDWIDTH: u64 = 16 << 30;
 
 /// The state of a VM that stays after a failed migration.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -60,9 +64,9 @@ struct Outgoing {
     /// QEMU's end of the memory connection, until it is passed to QEMU. The target waits for the connection to close,
     /// which happens once nothing holds this.
     memory: Mutex<Option<Endpoint>>,
-    /// How long it may be paused for the rest of its memory, if its user has said so, in milliseconds.
+    /// The downtime limit that the user has chosen, if any, in milliseconds.
     chosen: Option<u64>,
-    /// End with this.
+    /// The tasks that forward the connections. They are cancelled when this is dropped.
     _pumps: Vec<Task<()>>,
     _allocation: Option<Arc<Allocation>>,
 }
@@ -81,7 +85,7 @@ impl QemuDriver {
         let (memory, forward) = connected.map_err(step(id, "connect its memory"))?;
         let mut pumps = vec![forward];
         let mut changes = Vec::new();
-        // One after the other: each has the socket until QEMU is connected.
+        // Connect the disks one at a time, because they use the same socket path.
         for (device, line) in disks {
             let connect = "connect its disk";
             let first = drives(devices.as_ref()).find(|drive| drive.name == device);
@@ -121,17 +125,17 @@ impl QemuDriver {
         let listener = UnixListener::from_std(listener)?;
         Ok(spawn("disk of a VM", async move {
             let Ok((engine, _)) = listener.accept().await else { return };
-            // QEMU would connect again and again.
+            // Stop listening, or QEMU would keep reconnecting after a failure.
             drop(listener);
             let _ = fs::remove_file(path);
-            // The server there ends connections on which nothing happens: it is not connected before this.
+            // The target connects to its NBD server only after `READY`, because that server closes idle connections.
             if line.write_all(&[READY]).await.is_ok() {
                 let _ = pump("disk of a VM", engine, line).join().await;
             }
         }))
     }
 
-    /// Keeps the VM here, and removes what its move has left.
+    /// Keeps the VM on this host after a failed migration, and removes the migration's jobs, nodes and bitmaps.
     pub(super) async fn stay_guest(&self, id: InstanceId, afterwards: Afterwards) -> Result<(), Error> {
         let process = self.running(id).await?;
         let devices = self.host.vm_record(id).ok().and_then(|record| record.devices);
@@ -157,28 +161,31 @@ impl QemuDriver {
             Ok(())
         };
         stayed.await.map_err(qmp_error(id, "resume"))?;
-        // Its vsock device was taken out for the move, even if that has failed before anything was sent.
-        self.listeners.look_after(id, process);
+        // The vsock device was unplugged for the migration, even if the migration failed before sending anything.
+        self.listeners.restart(id, process);
         self.returning.expect(id, process);
         Ok(())
     }
 }
 
-/// A pause as QEMU accepts it.
+/// Converts a downtime limit to the range that QEMU accepts.
 fn milliseconds(pause: Duration) -> u64 {
-    u64::try_from(pause.as_millis()).unwrap_or(u64::MAX).min(LONGEST_PAUSE)
+    u64::try_from(pause.as_millis()).unwrap_or(u64::MAX).min(MAX_DOWNTIME_MS)
 }
 
-/// Returns the least downtime limit after this number of `looks`. Only a fully throttled VM gets more than [`PAUSE`].
+/// Returns the minimum downtime limit after `syncs` dirty bitmap syncs. Only a fully throttled VM gets more than
+/// [`UNTHROTTLED_DOWNTIME_MS`].
 ///
 /// QEMU pauses a VM as soon as the rest fits into the limit at the measured speed of the link, even if further rounds would
 /// leave less. So the limit starts low, and doubles with each round that has left too much.
-fn early_pause(looks: u64) -> u64 {
-    (SHORT_PAUSE << looks.saturating_sub(SHORT_LOOKS).min(PAUSE.ilog2().into())).min(PAUSE)
+fn minimum_downtime(syncs: u64) -> u64 {
+    (INITIAL_DOWNTIME_MS << syncs.saturating_sub(INITIAL_SYNCS).min(UNTHROTTLED_DOWNTIME_MS.ilog2().into()))
+        .min(UNTHROTTLED_DOWNTIME_MS)
 }
 
-/// Has QEMU send the memory of a running VM. `directory` is the runtime directory. Little is left once the VM
-/// can be paused for `pause` milliseconds. A VM that `moves` is then paused before the rest is sent.
+/// Tells QEMU to send the memory of a running VM, with a downtime limit of `pause` milliseconds. `directory` is the
+/// runtime directory. If `moves` is set, QEMU pauses the VM and waits before the switchover; otherwise it only saves
+/// the memory.
 pub(super) async fn begin(
     qmp: &mut Qmp,
     directory: &Path,
@@ -186,7 +193,7 @@ pub(super) async fn begin(
     pause: u64,
     memory: Endpoint,
 ) -> Result<(), QmpError> {
-    // A device that a program serves cannot be sent.
+    // A vhost-user device cannot be migrated.
     if vsock::has_program(directory) {
         match qmp.unplug("vsock", RELEASE_TIMEOUT).await {
             Err(QmpError::InUse) => return Err(QmpError::KeepsVsock),
@@ -194,26 +201,26 @@ pub(super) async fn begin(
         }
         qmp.remove(&ChardevRemove { id: "vsock".into() }).await?;
     }
-    // Those of an earlier attempt stay on otherwise.
+    // Always set the capabilities, because they persist from an earlier attempt.
     let capabilities = ["pause-before-switchover", "return-path", "auto-converge"];
     let capabilities = capabilities.map(|name| json!({ "capability": name, "state": moves }));
     qmp.run(&MigrateSetCapabilities { capabilities: json!(capabilities) }).await?;
-    let parameters = json!({ "max-bandwidth": RATE, "downtime-limit": pause });
+    let parameters = json!({ "max-bandwidth": MAX_BANDWIDTH, "downtime-limit": pause });
     qmp.run(&MigrateSetParameters { parameters }).await?;
     let uri = memory.prepare(qmp).await?;
     qmp.run(&Migrate { uri }).await.map(drop)
 }
 
-/// Ends a move of the memory.
+/// Cancels the memory transfer, if one is active, and waits until it has ended.
 async fn cancel(qmp: &mut Qmp) -> Result<(), QmpError> {
-    let goes_on = |seen: Migration| {
+    let is_active = |seen: Migration| {
         let over = ["none", "completed", "failed", "cancelled"];
         seen.status.is_some_and(|status| !over.contains(&status.as_str()))
     };
-    if goes_on(qmp.run(&QueryMigrate {}).await?) {
+    if is_active(qmp.run(&QueryMigrate {}).await?) {
         qmp.run(&MigrateCancel {}).await?;
-        while goes_on(qmp.run(&QueryMigrate {}).await?) {
-            tokio::time::sleep(SOON).await;
+        while is_active(qmp.run(&QueryMigrate {}).await?) {
+            tokio::time::sleep(MIN_POLL_INTERVAL).await;
         }
     }
     Ok(())
@@ -224,13 +231,18 @@ impl Outgoing {
         Qmp::connect(&self.host.directory(self.id).file("qmp.sock"), CONNECT_TIMEOUT).await
     }
 
-    /// How far the memory is; `None` once the VM is paused.
+    /// Returns the progress of the memory transfer; `None` once the VM is paused for the switchover.
     async fn progress(&self) -> Result<Option<Migration>, Error> {
         let id = self.id;
         let doing = "send its memory";
         let asked = async { self.qmp().await?.run(&QueryMigrate {}).await };
         let seen = asked.await.map_err(qmp_error(id, doing))?;
-        went_on(seen, "pre-switchover").map_err(|detail| Error::Step { id, doing, detail, source: None })
+        progress_unless_in_state(seen, "pre-switchover").map_err(|detail| Error::Step {
+            id,
+            doing,
+            detail,
+            source: None,
+        })
     }
 }
 
@@ -250,25 +262,25 @@ impl Sending for Outgoing {
         let directory = self.host.directory(self.id);
         let memory = self.memory.lock().unwrap_or_else(PoisonError::into_inner).take();
         let memory = memory.ok_or_else(|| Error::Unsupported("its memory is already being sent".into()))?;
-        let pause = self.chosen.unwrap_or(SHORT_PAUSE).min(SHORT_PAUSE);
+        let pause = self.chosen.unwrap_or(INITIAL_DOWNTIME_MS).min(INITIAL_DOWNTIME_MS);
         let begun = async { begin(&mut self.qmp().await?, directory.path(), true, pause, memory).await };
         begun.await.map_err(qmp_error(self.id, "start sending it"))
     }
 
     async fn paused(&self, report: &(dyn Fn(u64, u64) + Sync)) -> Result<(), Error> {
-        let most = self.chosen.unwrap_or(LONGEST_PAUSE);
-        let mut limit = SHORT_PAUSE.min(most);
-        let mut time_limit = TIMEOUT;
+        let most = self.chosen.unwrap_or(MAX_DOWNTIME_MS);
+        let mut limit = INITIAL_DOWNTIME_MS.min(most);
+        let mut sync_limit = CONVERGENCE_SYNCS;
         let mut slowdown = Slowdown::new(Instant::now());
         loop {
             let event = self.host.migration_events.notified();
             let Some(seen) = self.progress().await? else { return Ok(()) };
             let ram = seen.ram.unwrap_or_default();
             report(ram.normal.saturating_add(ram.duplicate).saturating_mul(ram.page_size), ram.remaining);
-            let looks = ram.dirty_sync_count;
-            let is_slow = slowdown.is_complete(seen.cpu_throttle_percentage, looks, Instant::now());
-            let mut wanted = limit.max(early_pause(looks).min(most));
-            if looks > time_limit && is_slow {
+            let syncs = ram.dirty_sync_count;
+            let is_slow = slowdown.is_complete(seen.cpu_throttle_percentage, syncs, Instant::now());
+            let mut wanted = limit.max(minimum_downtime(syncs).min(most));
+            if syncs > sync_limit && is_slow {
                 let expected = seen.expected_downtime.unwrap_or_default();
                 if self.chosen.is_some() && limit == most {
                     let why = format!(
@@ -277,7 +289,8 @@ impl Sending for Outgoing {
                     );
                     return Err(Error::Unsupported(why));
                 }
-                (wanted, time_limit) = ((wanted * 2).min(most), time_limit + TIMEOUT / 4);
+                wanted = (wanted * 2).min(most);
+                sync_limit += CONVERGENCE_SYNCS / 4;
             }
             if wanted > limit {
                 limit = wanted;
@@ -287,7 +300,7 @@ impl Sending for Outgoing {
                 };
                 raised.await.map_err(qmp_error(self.id, "allow a longer pause"))?;
             }
-            let _ = timeout(PROGRESS, event).await;
+            let _ = timeout(PROGRESS_INTERVAL, event).await;
         }
     }
 
@@ -302,9 +315,9 @@ impl Sending for Outgoing {
             qmp.run(&MigrateContinue { state: "pre-switchover" }).await?;
             loop {
                 let event = self.host.migration_events.notified();
-                match went_on(qmp.run(&QueryMigrate {}).await?, "completed") {
+                match progress_unless_in_state(qmp.run(&QueryMigrate {}).await?, "completed") {
                     Ok(None) => return Ok(Ok(())),
-                    Ok(Some(_)) => drop(timeout(PROGRESS, event).await),
+                    Ok(Some(_)) => drop(timeout(PROGRESS_INTERVAL, event).await),
                     Err(why) => return Ok(Err(why)),
                 }
             }
@@ -320,12 +333,15 @@ mod tests {
 
     #[test]
     fn the_limit_doubles_until_throttling_takes_over() {
-        assert_eq!([0, 3, 4, 5, 7, 8, TIMEOUT, u64::MAX].map(early_pause), [10, 10, 20, 40, 160, PAUSE, PAUSE, PAUSE]);
+        assert_eq!(
+            [0, 3, 4, 5, 7, 8, CONVERGENCE_SYNCS, u64::MAX].map(minimum_downtime),
+            [10, 10, 20, 40, 160, UNTHROTTLED_DOWNTIME_MS, UNTHROTTLED_DOWNTIME_MS, UNTHROTTLED_DOWNTIME_MS]
+        );
     }
 
     #[test]
     fn no_pause_is_too_long_for_qemu() {
         assert_eq!(milliseconds(Duration::from_millis(500)), 500);
-        assert_eq!(milliseconds(Duration::from_secs(24 * 3600)), LONGEST_PAUSE);
+        assert_eq!(milliseconds(Duration::from_secs(24 * 3600)), MAX_DOWNTIME_MS);
     }
 }

@@ -3,16 +3,16 @@
 
 use std::time::{Duration, Instant};
 
-/// A step takes QEMU two looks for changed memory, which are a second apart or more. Without one after this many looks, and
-/// this time, none will follow.
-const LOOKS: u64 = 4;
-const TIME: Duration = Duration::from_secs(5);
+/// QEMU raises the throttle after two dirty bitmap syncs, which are at least a second apart. If the throttle is
+/// unchanged for this many syncs and this time, it has reached its final value.
+const STABLE_SYNCS: u64 = 4;
+const STABLE_TIME: Duration = Duration::from_secs(5);
 
-/// How far a VM is slowed down.
+/// The CPU throttling of a migrating VM.
 #[derive(Debug)]
 pub(super) struct Slowdown {
     percentage: Option<u64>,
-    /// When that was new: the number of looks, and the time.
+    /// The number of dirty bitmap syncs, and the time, at the last change of `percentage`.
     since: (u64, Instant),
 }
 
@@ -21,13 +21,14 @@ impl Slowdown {
         Slowdown { percentage: None, since: (0, now) }
     }
 
-    /// Whether QEMU has taken its last step. Before that, it is too early to allow a longer pause, or to give up.
-    pub(super) fn is_complete(&mut self, percentage: Option<u64>, looks: u64, now: Instant) -> bool {
+    /// Whether the throttle has reached its final value. Until then, it is too early to allow a longer pause, or to
+    /// give up.
+    pub(super) fn is_complete(&mut self, percentage: Option<u64>, syncs: u64, now: Instant) -> bool {
         if self.percentage != percentage {
-            *self = Slowdown { percentage, since: (looks, now) };
+            *self = Slowdown { percentage, since: (syncs, now) };
         }
-        let (first_look, begun) = self.since;
-        looks.saturating_sub(first_look) >= LOOKS && now.duration_since(begun) >= TIME
+        let (first_sync, begun) = self.since;
+        syncs.saturating_sub(first_sync) >= STABLE_SYNCS && now.duration_since(begun) >= STABLE_TIME
     }
 }
 
@@ -40,7 +41,7 @@ mod tests {
         let begun = Instant::now();
         let mut slowdown = Slowdown::new(begun);
         let mut at =
-            |looks, seconds, percentage| slowdown.is_complete(percentage, looks, begun + Duration::from_secs(seconds));
+            |syncs, seconds, percentage| slowdown.is_complete(percentage, syncs, begun + Duration::from_secs(seconds));
         assert!(!at(3, 9, None), "QEMU has hardly looked");
         assert!(!at(50, 3, None), "nor had it the time");
         // Over a slow link, much time lies between two looks.

@@ -9,9 +9,9 @@ use super::{Failures, Slots};
 use crate::hardware::{Device, Devices, Drive, Interface, Plugged};
 use crate::qmp::{BlockResize, BlockSetIoThrottle, DeviceAdd, Qmp, QmpError, QomSet};
 
-/// Returns a device as a running VM gets it. The limits of a disk are written down only when they hold: an agent that
-/// was killed in between would not set them otherwise. QEMU cannot open the other queues of an interface without the rights
-/// that it has given up.
+/// Returns a device as it is hot-plugged. A disk has no limits yet: they are recorded only after they are applied, so
+/// that a crash in between cannot lose them. An interface has one queue, because QEMU lacks the privileges to open
+/// more.
 pub(super) fn as_plugged(device: &Device) -> Device {
     match device {
         Device::Drive(drive) => Device::Drive(Drive { limits: DiskLimits::default(), ..drive.clone() }),
@@ -38,7 +38,7 @@ pub(super) async fn show(qmp: &mut Qmp, new: &Plugged, devices: &Devices) -> Res
     devices.set_queues(&mut device);
     qmp.run(&DeviceAdd { device }).await?;
     if let Some((adapter, _)) = adapter {
-        // The guest sees it only now, with its disk.
+        // Attach the adapter only now, so that the guest finds it with its disk.
         let path = format!("/machine/peripheral/{adapter}");
         qmp.run(&QomSet { path, property: "attached", value: true.into() }).await?;
     }
@@ -46,7 +46,7 @@ pub(super) async fn show(qmp: &mut Qmp, new: &Plugged, devices: &Devices) -> Res
 }
 
 async fn set_limits(qmp: &mut Qmp, id: String, limits: DiskLimits) -> Result<(), QmpError> {
-    // 0 is no limit. Reading and writing have no common ones.
+    // 0 means no limit. The combined limits for reading and writing are not used.
     let of = |limit: Option<u64>| limit.unwrap_or_default();
     let limits = json!({
         "bps": 0, "bps_rd": of(limits.read_bytes), "bps_wr": of(limits.written_bytes),
@@ -61,11 +61,11 @@ impl Slots<'_> {
     pub(super) async fn adjust_disks(&mut self, wanted: &[Device], failures: &mut Failures) -> Result<(), BoxError> {
         for device in wanted {
             let Device::Drive(now) = device else { continue };
-            let held = self.devices.plugged.iter_mut().find(|held| held.device.is_same(device));
-            let Some(held) = held else { continue };
-            let id = held.disk();
-            let node_name = held.backend();
-            let Device::Drive(drive) = &mut held.device else { continue };
+            let attached = self.devices.plugged.iter_mut().find(|attached| attached.device.is_same(device));
+            let Some(attached) = attached else { continue };
+            let id = attached.disk();
+            let node_name = attached.backend();
+            let Device::Drive(drive) = &mut attached.device else { continue };
             let before = drive.clone();
             let mut failed = |error: QmpError| {
                 failures.entry(now.name.clone()).or_insert_with(|| chain(&error));
@@ -83,7 +83,7 @@ impl Slots<'_> {
                 }
             }
             if now.io != drive.io {
-                // Otherwise the guest would lose the disk for a moment.
+                // Defer the change, because it would briefly unplug the disk.
                 let waits = || format!("{IO_BUS} and {IO_CACHE} change at its next start");
                 failures.entry(now.name.clone()).or_insert_with(waits);
             }

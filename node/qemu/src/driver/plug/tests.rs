@@ -29,7 +29,7 @@ struct Fake {
 impl Fake {
     /// One that has started with these devices.
     fn with(devices: &Devices) -> Mutex<Self> {
-        let (ids, backends) = devices.plugged.iter().map(|held| (held.id(), held.backend())).unzip();
+        let (ids, backends) = devices.plugged.iter().map(|attached| (attached.id(), attached.backend())).unzip();
         Mutex::new(Fake { devices: ids, backends, ..Fake::default() })
     }
 
@@ -227,7 +227,7 @@ async fn a_refused_device_costs_the_guest_nothing() {
         assert!(error.contains("no room for it; until its next start"), "{error}");
         let listed = bed.listed();
         let fake = fake.lock().unwrap();
-        assert!(devices.plugged.iter().all(|held| listed.contains(held)), "{listed:?}");
+        assert!(devices.plugged.iter().all(|attached| listed.contains(attached)), "{listed:?}");
         assert_eq!((&fake.devices, listed.len()), (&names_of(&devices.plugged), 3));
         assert_eq!(fake.backends, set(&["incus_data", "incus_root", "nic4"]));
         let removals = fake.commands.iter().filter(|command| *command == "device_del").count();
@@ -350,7 +350,7 @@ async fn a_disk_that_stays_gets_new_limits() {
     let fake = fake.lock().unwrap();
     let limited = fake.commands.iter().filter(|command| *command == "block_set_io_throttle").count();
     assert_eq!(limited, 2, "each disk once");
-    assert_eq!(bed.listed().iter().map(|held| held.device.clone()).collect::<Vec<_>>(), slow);
+    assert_eq!(bed.listed().iter().map(|attached| attached.device.clone()).collect::<Vec<_>>(), slow);
 }
 
 #[tokio::test]

@@ -37,7 +37,7 @@ fn a_tpm_comes_and_goes_only_at_a_start() {
     let [name, other] = ["secrets", "renamed"].map(str::to_owned);
     let without = Devices::at_start(Vec::new());
     let with = Devices { tpm: Some(name.clone()), watchdog: true, ..without.clone() };
-    let waits = |devices: &Devices, wanted| devices.tpm_waits(wanted).unwrap_or_default();
+    let waits = |devices: &Devices, wanted| devices.deferred_tpm_change(wanted).unwrap_or_default();
     assert_eq!(waits(&without, Some(&name)), "device secrets: the VM gets its TPM at its next start");
     assert_eq!(waits(&with, None), "device secrets: the VM loses its TPM at its next start");
     assert_eq!((waits(&with, Some(&other)), waits(&without, None)), (String::new(), String::new()));

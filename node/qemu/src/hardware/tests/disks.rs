@@ -50,16 +50,16 @@ fn disks_are_on_the_bus_that_they_name() {
         other => other,
     };
     let found = |devices: &Devices| -> Vec<(String, usize)> {
-        devices.plugged.iter().map(|held| (held.device.name().to_owned(), held.place)).collect()
+        devices.plugged.iter().map(|attached| (attached.device.name().to_owned(), attached.place)).collect()
     };
     let disks = vec![on("root", DiskBus::Nvme), on("a", DiskBus::VirtioBlk), on("b", DiskBus::Usb), drive("c")];
     let first = Devices::at_start([disks, vec![interface("eth0"), interface("eth1")]].concat());
     let places = [("b", 1), ("c", 1), ("eth0", 4), ("eth1", 5), ("root", 6), ("a", 7)];
     assert_eq!(found(&first), places.map(|(name, place)| (name.to_owned(), place)), "interfaces come first");
     let seen = |name: &str| {
-        let held = first.plugged.iter().find(|held| held.device.name() == name).unwrap();
-        let device = held.frontend();
-        (device["driver"].as_str().unwrap().to_owned(), device["bus"].as_str().unwrap().to_owned(), held.adapter())
+        let attached = first.plugged.iter().find(|attached| attached.device.name() == name).unwrap();
+        let device = attached.frontend();
+        (device["driver"].as_str().unwrap().to_owned(), device["bus"].as_str().unwrap().to_owned(), attached.adapter())
     };
     assert_eq!(seen("root"), ("nvme".into(), "port6".into(), None));
     assert_eq!(seen("a"), ("virtio-blk-pci".into(), "port7".into(), None));

@@ -97,7 +97,7 @@ fn a_vm_has_the_same_space_at_its_next_owner() {
 fn a_resumed_vm_keeps_its_graphics_card() {
     for (field, card) in [("", "virtio-vga"), (r#","standard_vga":true"#, "VGA")] {
         let saved = serde_json::from_str(&format!(r#"{{"ports":8,"plugged":[],"revision":2{field}}}"#)).unwrap();
-        let resumed = Devices::as_saved(&saved, Vec::new(), (Path::new("/a"), Path::new("/b"))).unwrap();
+        let resumed = Devices::as_saved(&saved, Vec::new(), Path::new("/a"), Path::new("/b")).unwrap();
         assert!(with(&arguments_of(&resumed, Accelerator::Tcg), "graphics").contains(card));
     }
 }

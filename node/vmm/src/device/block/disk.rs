@@ -17,7 +17,7 @@ use crate::device::virtio::lock;
 use crate::protocol::{self, Counters, Limits};
 use crate::sys;
 
-/// Bytes that count as changed together.
+/// Granularity of change tracking, in bytes.
 const GRANULE: u64 = 64 << 10;
 /// The most ranges in one answer.
 const MAX_RANGES: usize = 4096;
@@ -67,7 +67,7 @@ impl Disk {
     pub(crate) fn open(config: &protocol::Disk) -> Result<Self> {
         let open = || {
             let mut file = File::options().read(true).write(!config.readonly).open(&config.path)?;
-            // Of the whole file, so that QEMU finds it too, whichever bytes it locks.
+            // Lock the whole file, so that the lock conflicts with QEMU's, whichever bytes QEMU locks.
             let all = libc::flock { l_type: libc::F_WRLCK as i16, l_whence: 0, l_start: 0, l_len: 0, l_pid: 0 };
             let is_taken =
                 !config.readonly && !config.shared && fcntl(&file, FcntlArg::F_OFD_SETLK(&all)) == Err(Errno::EAGAIN);
@@ -132,7 +132,8 @@ impl Disk {
 
     /// Checks that the guest may access a range. Returns its offset.
     pub(super) fn check(&self, direction: Direction, offset: u64, length: u64) -> io::Result<u64> {
-        // In this order, as it may grow in between. A write would extend the file, and leave zeros where the guest had data.
+        // Read in this order, as the disk may grow in between. A write to a shrunk file would extend it with zeros in
+        // place of the guest's data.
         let reported = self.size();
         let found = self.size_on_host()?;
         // The image of a CD may be being rewritten.
@@ -157,7 +158,7 @@ impl Disk {
         self.file.read_exact_at(into, offset)
     }
 
-    /// The bytes should begin at a page.
+    /// Writes to the disk. `bytes` should be page-aligned, for direct I/O.
     pub(super) fn write(&self, bytes: &[u8], offset: u64) -> io::Result<()> {
         let written = match self.direct.as_ref().map(|direct| direct.write_all_at(bytes, offset)) {
             Some(Ok(())) => Ok(()),
@@ -177,7 +178,7 @@ impl Disk {
             false => fallocate(&*self.file, punch, offset.cast_signed(), length.cast_signed()),
         };
         match discarded {
-            // The guest expects nothing of what it has discarded.
+            // A discard is only a hint: the guest does not rely on the content afterwards.
             Err(Errno::EOPNOTSUPP | Errno::EINVAL) => return Ok(()),
             done => done?,
         }
@@ -202,7 +203,7 @@ impl Disk {
             .with_context(|| format!("flush disk {}", self.name()))
     }
 
-    /// Call this after the change: whoever takes the mark reads the disk after that.
+    /// Marks a range as changed. Call this after the write, because the range is copied after its mark is taken.
     fn mark(&self, offset: u64, length: u64) {
         let Some(words) = &mut *lock(&self.changes) else { return };
         let end = (offset + length).div_ceil(GRANULE);
@@ -210,7 +211,7 @@ impl Disk {
         (offset / GRANULE..end).for_each(|granule| words[granule as usize / 64] |= 1 << (granule % 64));
     }
 
-    /// Remembers what changes from now on. A snapshot of the disk then has all earlier changes.
+    /// Starts tracking changes, and flushes the disk, so that a snapshot taken afterwards has all earlier changes.
     pub(crate) fn track(&self) -> Result<()> {
         *lock(&self.changes) = Some(Vec::new());
         self.flush()

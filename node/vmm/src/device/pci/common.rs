@@ -14,17 +14,17 @@ const NO_VECTOR: u16 = 0xffff;
 /// Offset of the addresses of the selected queue.
 const ADDRESSES: u64 = 0x20;
 
-/// What the guest says of a queue.
+/// The settings of a queue, as the driver has written them.
 #[derive(Clone, Default, Serialize, Deserialize)]
 struct Setup {
     size: u16,
     vector: u16,
     is_enabled: bool,
-    /// Of its descriptors, its available ring and its used ring.
+    /// Addresses of the descriptor table, the available ring and the used ring.
     addresses: [u8; 24],
 }
 
-/// What follows from a write.
+/// The effect of a register write on the device.
 pub(super) enum Change {
     Reset,
     Enabled(usize),
@@ -127,11 +127,13 @@ impl Common {
     pub(super) fn queue(
         &self,
         index: usize,
-        (next_avail, next_used): (u16, u16),
+        next_avail: u16,
+        next_used: u16,
         kind: Kind,
         memory: &Memory,
     ) -> Result<Queue> {
-        let (Setup { size, addresses, .. }, max_size) = (self.queues[index].clone(), kind.queue_size);
+        let Setup { size, addresses, .. } = self.queues[index].clone();
+        let max_size = kind.queue_size;
         ensure!(
             size.is_power_of_two() && size <= max_size,
             "the size of queue {index} is {size}, not a power of two up to {max_size}"

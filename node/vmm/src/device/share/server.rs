@@ -11,7 +11,7 @@ use nix::libc::{EBADF, EINVAL, EIO, EMFILE, ENOENT, ENOTDIR, EOPNOTSUPP, EROFS, 
 
 use crate::device::virtio::number;
 
-/// The types of requests. That of an answer is one more.
+/// Message types of requests. The type of a response is that of its request plus one.
 const ERROR: u8 = 6;
 const STATFS: u8 = 8;
 const OPEN: u8 = 12;
@@ -55,17 +55,17 @@ impl<'a> Fields<'a> {
     }
 }
 
-/// Numbers with their sizes in bytes.
+/// Encodes little-endian numbers, each given with its size in bytes.
 fn numbers(fields: &[(u64, usize)]) -> Vec<u8> {
     fields.iter().flat_map(|(value, size)| value.to_le_bytes().into_iter().take(*size)).collect()
 }
 
-/// Bytes after their length, which takes `size` bytes.
+/// Encodes bytes with a length prefix of `size` bytes.
 fn counted(size: usize, bytes: &[u8]) -> Vec<u8> {
     [&numbers(&[(bytes.len() as u64, size)]), bytes].concat()
 }
 
-/// What identifies a file. Its number is a hash (FNV-1a) of its path.
+/// Encodes the 9P identifier of a file. Its number is a hash (FNV-1a) of its path.
 fn qid(path: &[String], found: &Metadata) -> Vec<u8> {
     let step = |hash: u64, byte: u8| (hash ^ u64::from(byte)).wrapping_mul(0x100_0000_01b3);
     let kind = if found.is_dir() { 0x80 } else { u64::from(found.is_symlink()) << 1 };
@@ -74,7 +74,7 @@ fn qid(path: &[String], found: &Metadata) -> Vec<u8> {
 
 pub(super) struct Server {
     root: PathBuf,
-    /// The names that lead to each from the root. All but the last are directories, never links.
+    /// The path components of each fid. All but the last are directories, never links.
     pub(super) fids: BTreeMap<u32, Vec<String>>,
 }
 
@@ -115,7 +115,7 @@ impl Server {
 
     fn execute(&mut self, kind: u8, fields: &mut Fields<'_>) -> io::Result<Vec<u8>> {
         Ok(match kind {
-            // It does not end earlier sessions: each mount begins with it.
+            // Unlike in the specification, this keeps existing fids, because each mount begins with this request.
             VERSION => {
                 let size = fields.number(4)?.min(MAX_MESSAGE);
                 let dialect = if fields.text()? == DIALECT { DIALECT } else { "unknown" };
@@ -135,7 +135,7 @@ impl Server {
             READLINK => counted(2, self.on_host(&self.file(fields)?.0).read_link()?.as_os_str().as_bytes()),
             GETATTR => {
                 let (path, found) = self.file(fields)?;
-                // It belongs to the guest's root.
+                // All files appear to belong to root.
                 let owner = numbers(&[(found.mode().into(), 4), (0, 4), (0, 4)]);
                 let time = found.mtime().cast_unsigned();
                 let rest = [1, 0, found.len(), 4096, found.blocks(), time, 0, time, 0, time, 0, 0, 0, 0, 0];

@@ -16,7 +16,7 @@ const BOTH: u32 = RECEIVES_NO_MORE | SENDS_NO_MORE;
 /// The guest gets a credit update once its credit has grown by this many bytes.
 const CREDIT_STEP: u32 = WINDOW / 8;
 
-/// What the host sends.
+/// State of the direction from the host to the guest.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Input {
     /// The guest has not accepted the connection yet.
@@ -27,16 +27,16 @@ enum Input {
     Reported,
 }
 
-/// Its counts of bytes wrap around.
+/// A connection. Its byte counters wrap around.
 pub(super) struct Connection {
     stream: UnixStream,
     input: Input,
-    /// The size of the guest's buffer, and how many bytes have left that.
+    /// The size of the guest's receive buffer, and the bytes that it has consumed (`buf_alloc` and `fwd_cnt`).
     credit: (u32, u32),
     sent: u32,
-    /// What the host has not read yet.
+    /// Data from the guest that the host has not read yet.
     output: VecDeque<u8>,
-    /// Bytes that it has read, and those of which the guest knows that.
+    /// Bytes that the host has read, and the value of that counter that was last reported to the guest.
     forwarded: u32,
     reported: u32,
     /// The flags of the guest's shutdowns.
@@ -62,7 +62,7 @@ impl Connection {
         Connection { input: Input::Open, credit: request.credit, ..Connection::asking(stream) }
     }
 
-    /// Takes a packet of the guest. Returns the answer to it.
+    /// Handles a packet from the guest. Returns the response to send, if any.
     pub(super) fn take(&mut self, header: &Header, payload: &[u8]) -> Option<Operation> {
         self.credit = header.credit;
         let has_space = self.output.len() + payload.len() <= WINDOW as usize;
@@ -90,7 +90,7 @@ impl Connection {
         self.reported
     }
 
-    /// How many bytes the guest takes now.
+    /// How many bytes the guest can receive now.
     fn capacity(&self) -> usize {
         let (size, left) = self.credit;
         let is_open = self.input == Input::Open && self.closed & RECEIVES_NO_MORE == 0;
@@ -125,7 +125,7 @@ impl Connection {
             let count = match self.stream.write(self.output.as_slices().0) {
                 Ok(count) => count,
                 Err(error) if error.kind() == ErrorKind::WouldBlock => break,
-                // Nobody reads it, but the guest still gets what the host has sent before it left.
+                // Discard the output, but keep the connection: the guest still gets what the host sent before.
                 Err(_) => self.output.len(),
             };
             self.output.drain(..count);
@@ -152,8 +152,8 @@ impl Connection {
         true
     }
 
-    /// The events to wait for. Without any, poll(2) still reports a hang-up, which only [`Self::advance`] must then act
-    /// on.
+    /// Returns the events to poll for. An empty set still reports a hang-up, and is returned only if [`Self::advance`]
+    /// would act on one.
     pub(super) fn waits_for(&self, guest_has_space: bool) -> Option<(RawFd, i16)> {
         let input = if guest_has_space && self.capacity() > 0 { POLLIN } else { 0 };
         let events = input | if self.output.is_empty() { 0 } else { POLLOUT };

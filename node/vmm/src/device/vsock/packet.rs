@@ -34,7 +34,7 @@ pub(super) enum Operation {
     CreditRequest,
 }
 
-/// That of a packet from the guest.
+/// The header of a packet from the guest.
 #[derive(Debug)]
 pub(super) struct Header {
     pub(super) ports: Ports,
@@ -42,7 +42,7 @@ pub(super) struct Header {
     /// `None` if it is unknown, or not for a stream to the host.
     pub(super) operation: Option<Operation>,
     pub(super) flags: u32,
-    /// The size of the guest's buffer, and how many bytes have left that.
+    /// The size of the guest's receive buffer, and the bytes that it has consumed (`buf_alloc` and `fwd_cnt`).
     pub(super) credit: (u32, u32),
 }
 

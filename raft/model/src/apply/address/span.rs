@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr};
 
-use super::{Holder, drop_one, store};
+use super::{Holder, release_address, store};
 use crate::command::Allocation;
 use crate::keys::{bridge, nic};
 use crate::network::free::Free;
@@ -12,21 +12,22 @@ use crate::network::{Network, NicAddress, port, subnet};
 use crate::rejected::{Outcome, invalid};
 use crate::{ClusterState, NetworkKey, Rejected};
 
-/// How many interfaces of one instance get addresses. With this, a project's limit of instances bounds its share of a subnet.
-const MOST_INTERFACES: usize = 32;
+/// Maximum number of interfaces of one instance that get addresses. With this, a project's instance limit bounds its
+/// share of a subnet.
+const MAX_INTERFACES: usize = 32;
 
 /// Refuses new addresses for an instance that has too many interfaces on such bridges.
 pub(super) fn check_count(ports: &[port::Port<'_>]) -> Outcome {
     let assigned = || ports.iter().filter(|port| port.network.assigns_ipv4() && !port.filter.no_ipv4);
-    if assigned().count() > MOST_INTERFACES && assigned().any(|port| port.address.is_none()) {
-        let why = format!("at most {MOST_INTERFACES} interfaces can be on bridges that span the cluster");
+    if assigned().count() > MAX_INTERFACES && assigned().any(|port| port.address.is_none()) {
+        let why = format!("at most {MAX_INTERFACES} interfaces can be on bridges that span the cluster");
         return Err(invalid("devices", why));
     }
     Ok(())
 }
 
-/// Returns the interfaces that still need an IPv4 address. Their `ports` are in the same order.
-fn lacking<'a>(
+/// Returns the interfaces that still need an IPv4 address. `ports` and `interfaces` must be in the same order.
+fn interfaces_without_ipv4<'a>(
     ports: &[port::Port<'_>],
     interfaces: &'a mut [(Holder, NicAddress)],
 ) -> Vec<&'a mut (Holder, NicAddress)> {
@@ -34,9 +35,9 @@ fn lacking<'a>(
     all.filter_map(|(one, port)| (one.1.ipv4.is_none() && !port.filter.no_ipv4).then_some(one)).collect()
 }
 
-/// Gives an IPv4 address to each of these interfaces that is on such a bridge and needs one. Returns the last address
+/// Assigns an IPv4 address to each interface that is on a spanning bridge and needs one. Returns the last address
 /// chosen on each network.
-pub(super) fn complete(
+pub(super) fn assign_missing(
     state: &ClusterState,
     ports: &[port::Port<'_>],
     interfaces: &mut [(Holder, NicAddress)],
@@ -45,40 +46,40 @@ pub(super) fn complete(
         interfaces.iter().filter_map(|(_, address)| Some((address.network.clone(), address.ipv4?))).collect();
     let mut searches: BTreeMap<NetworkKey, Free<'_>> = BTreeMap::new();
     let mut given = BTreeMap::new();
-    for (_, address) in lacking(ports, interfaces) {
+    for (_, address) in interfaces_without_ipv4(ports, interfaces) {
         let network = state.networks.get(&address.network).filter(|network| network.assigns_ipv4());
         let Some((network, subnet)) = network.zip(network.and_then(Network::subnet4)) else { continue };
         let search = searches.entry(network.id()).or_insert_with(|| Free::new(network, subnet));
         let found = std::iter::from_fn(|| search.take(state)).find(|ip| !reserved.contains(&(network.id(), *ip)));
-        let ip = found.ok_or_else(|| full(network))?;
+        let ip = found.ok_or_else(|| exhausted_error(network))?;
         address.ipv4 = Some(ip);
         given.insert(network.id(), ip);
     }
     Ok(given)
 }
 
-fn full(network: &Network) -> Rejected {
+fn exhausted_error(network: &Network) -> Rejected {
     let has_ranges = network.text(bridge::IPV4_DHCP_RANGES.name()).is_some();
     let key = if has_ranges { bridge::IPV4_DHCP_RANGES.name() } else { bridge::IPV4_ADDRESS.name() };
     let why = format!("{} has too few IPv4 addresses for its instances: enlarge its {key}", network.name);
     invalid("network", why)
 }
 
-/// Updates all addresses on a bridge that was added, changed or removed. An interface gets its fixed address, or else
-/// the one that it holds or has `leased` if that fits and is free, or else a new one. After an error, the state must be
-/// discarded.
+/// Reassigns all addresses on a bridge that was added, changed or removed. An interface gets its fixed address; failing
+/// that, its current or `leased` address if that is valid and free; failing that, a new address. After an error, the
+/// caller must discard the state.
 pub(in crate::apply) fn renumber(state: &mut ClusterState, id: &NetworkKey, leased: &[Allocation]) -> Outcome {
     let held = state.addresses.iter().filter(|(_, address)| address.network == *id);
     let held: Vec<(Holder, Option<Ipv4Addr>)> = held.map(|(holder, address)| (holder.clone(), address.ipv4)).collect();
     for (holder, _) in &held {
-        drop_one(state, holder);
+        release_address(state, holder);
     }
     let Some(network) = state.networks.get(id).filter(|network| network.spans()) else { return Ok(()) };
     let leased = leased.iter().map(|lease| ((lease.instance, lease.device.clone()), lease.ipv4));
     let before: BTreeMap<Holder, Option<Ipv4Addr>> = leased.chain(held).collect();
     let ports = state.instances.values().flat_map(|instance| port::addressed(state, instance));
     let mut ports: Vec<_> = ports.filter(|port| port.network.is(network)).collect();
-    // If two members have leased one address, a running guest keeps it, and otherwise the older one.
+    // If two members have leased the same address, a running guest has priority, and then the older instance.
     ports.sort_by_key(|port| (!port.instance.may_run(), port.instance.created_at));
     let mut taken: BTreeSet<IpAddr> = BTreeSet::new();
     let mut interfaces = Vec::new();
@@ -92,10 +93,10 @@ pub(in crate::apply) fn renumber(state: &mut ClusterState, id: &NetworkKey, leas
         interfaces.push(((port.instance.id, port.device.clone()), address));
     }
     let fits = |ip: &Ipv4Addr| network.subnet4().is_some_and(|net| subnet::usable4(network, net, *ip));
-    for (holder, address) in lacking(&ports, &mut interfaces) {
+    for (holder, address) in interfaces_without_ipv4(&ports, &mut interfaces) {
         address.ipv4 = before.get(&*holder).copied().flatten().filter(|ip| fits(ip) && taken.insert((*ip).into()));
     }
-    let given = complete(state, &ports, &mut interfaces)?;
+    let given = assign_missing(state, &ports, &mut interfaces)?;
     store(state, interfaces, given);
     Ok(())
 }

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use super::{job, key};
-use crate::apply::lookup::available;
+use crate::apply::lookup::find_available_volume;
 use crate::apply::{Outcome, backup, copy_source, invalid, snapshot_stage};
 use crate::instance::Instance;
 use crate::snapshot::Stage;
@@ -11,10 +11,10 @@ use crate::volume::CustomVolume;
 use crate::{ClusterState, Epoch, NodeId, Rejected, SnapshotId};
 
 /// Checks that no other work is in progress on the volumes: the target would not know of it.
-pub(in crate::apply) fn can_leave(state: &ClusterState, volumes: &[&CustomVolume]) -> Outcome {
+pub(in crate::apply) fn check_idle(state: &ClusterState, volumes: &[&CustomVolume]) -> Outcome {
     for CustomVolume { id, name, .. } in volumes {
-        available(state, *id)?;
-        copy_source::not_a_source(state, *id, None)
+        find_available_volume(state, *id)?;
+        copy_source::check_not_being_copied(state, *id, None)
             .map_err(|why| Rejected::Busy(format!("storage volume {name}: {why}")))?;
         let backups = state.backups_of(*id).map(|backup| &backup.stage);
         if state
@@ -29,7 +29,8 @@ pub(in crate::apply) fn can_leave(state: &ClusterState, volumes: &[&CustomVolume
     Ok(())
 }
 
-/// Checks that the instance can take the volumes along. This refusal is for good: an evacuation must not wait for its end.
+/// Checks that the volumes can move with the instance. A refusal is permanent, so an evacuation must not wait and
+/// retry.
 pub(in crate::apply) fn check(
     state: &ClusterState,
     found: &Instance,
@@ -46,13 +47,13 @@ pub(in crate::apply) fn arrive(state: &mut ClusterState, volumes: &[&CustomVolum
         state.volume_moves.remove(&new.id);
         state.volume_names.remove(&key(old));
         state.volume_names.insert(key(&new), new.id);
-        backup::end(state, new.id);
+        backup::delete_all(state, new.id);
         state.volumes.insert(new.id, new);
     }
 }
 
-/// Records that a volume continues from a standby copy, which has only these snapshots, and the content from before its job.
-pub(in crate::apply) fn revert(
+/// Records that a volume continues from a standby copy, which has only `snapshots` and the content from before any job.
+pub(in crate::apply) fn continue_from_copy(
     state: &mut ClusterState,
     volume: &CustomVolume,
     snapshots: &BTreeSet<SnapshotId>,
@@ -64,7 +65,7 @@ pub(in crate::apply) fn revert(
 
 /// Refuses a profile change that would change an instance's volumes while they move with it. Source and target both
 /// rely on the devices that it had when the move began.
-pub(in crate::apply) fn unchanged(before: &ClusterState, after: &ClusterState, user: &Instance) -> Outcome {
+pub(in crate::apply) fn check_disks_unchanged(before: &ClusterState, after: &ClusterState, user: &Instance) -> Outcome {
     let disks = |state: &ClusterState| state.volume_disks(&user.project, &user.spec);
     if before.moving_group(user).volumes.is_empty() || disks(before) == disks(after) {
         Ok(())
@@ -73,15 +74,16 @@ pub(in crate::apply) fn unchanged(before: &ClusterState, after: &ClusterState, u
     }
 }
 
-pub(super) fn broken(state: &ClusterState, broken: &mut Vec<String>) {
+pub(super) fn check_invariants(state: &ClusterState, violations: &mut Vec<String>) {
     for (id, (_, epoch)) in state.volume_moves.iter() {
         let Some(volume) = state.volumes.get(id).filter(|volume| volume.epoch < *epoch) else {
-            broken.push(format!("storage volume {id} was to be moved, and is gone or has that epoch already"));
+            violations.push(format!("storage volume {id} was to be moved, and is gone or has that epoch already"));
             continue;
         };
         let Some(mover) = state.moving_with(*id) else { continue };
         if !volume.is_ready() || !state.instances_with(volume).any(|user| user.id == mover.id) {
-            broken.push(format!("instance {} carries storage volume {}, and cannot use it", mover.name, volume.name));
+            violations
+                .push(format!("instance {} carries storage volume {}, and cannot use it", mover.name, volume.name));
         }
     }
 }

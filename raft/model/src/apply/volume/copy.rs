@@ -3,15 +3,15 @@
 
 use std::collections::BTreeSet;
 
-use super::{doom, find, user};
-use crate::apply::copy_source::not_a_source;
-use crate::apply::lookup::available;
+use super::{find, mark_for_deletion, user};
+use crate::apply::copy_source::check_not_being_copied;
+use crate::apply::lookup::find_available_volume;
 use crate::apply::{Outcome, backup_target, invalid, not_found, snapshot_stage};
 use crate::snapshot::{Snapshot, VolumeSpec};
 use crate::volume::{Content, CopyOf, CustomVolume, Origin, Stage, size};
 use crate::{ClusterState, Rejected, VolumeId};
 
-/// Checks that `volume` can get its content from the source of the copy, and that these are the snapshots that come along.
+/// Checks that `volume` can get its content from the source of the copy, and that `snapshots` are those of the copy.
 pub(super) fn check(
     state: &ClusterState,
     volume: &CustomVolume,
@@ -21,7 +21,7 @@ pub(super) fn check(
     if copy.source == volume.id {
         return Err(invalid("source", "a storage volume cannot be copied to itself"));
     }
-    let source = available(state, copy.source)?;
+    let source = find_available_volume(state, copy.source)?;
     if source.content != volume.content {
         return Err(invalid("content_type", format!("the source is of type {}", source.content.as_str())));
     }
@@ -40,12 +40,16 @@ pub(super) fn check(
     if planned != incoming || planned.len() != copy.snapshots.len() {
         return Err(invalid("snapshots", "are not those that the copy has"));
     }
-    if copy.moves { takes_all(state, copy).and_then(|()| not_a_source(state, source.id, None)) } else { Ok(()) }
+    if copy.moves {
+        check_moves_all_snapshots(state, copy).and_then(|()| check_not_being_copied(state, source.id, None))
+    } else {
+        Ok(())
+    }
 }
 
-/// Refuses a move that would leave anything behind, because the source is deleted after it. The proposer may have looked
-/// before a snapshot was requested, or while it was being taken.
-fn takes_all(state: &ClusterState, copy: &CopyOf) -> Outcome {
+/// Refuses a move that would leave a snapshot behind, because the source is deleted afterwards. The proposer may have
+/// read the state before a snapshot was requested, or while it was being taken.
+fn check_moves_all_snapshots(state: &ClusterState, copy: &CopyOf) -> Outcome {
     if copy.point.is_some() {
         return Err(invalid("source", "a snapshot can be copied, but not moved"));
     }
@@ -56,8 +60,8 @@ fn takes_all(state: &ClusterState, copy: &CopyOf) -> Outcome {
     }
 }
 
-/// Makes a volume available whose content is complete. If it takes the place of its source, all who use that one get it
-/// instead, and the source is deleted. After a refusal, `state` is useless.
+/// Marks a volume as ready. If it is the target of a move, it replaces the source for all instances and profiles, and
+/// the source is deleted. After an error, the caller must discard the state.
 pub(super) fn complete(state: &mut ClusterState, id: VolumeId) -> Outcome {
     let volume = find(state, id)?;
     volume.stage = Stage::Ready;
@@ -66,7 +70,7 @@ pub(super) fn complete(state: &mut ClusterState, id: VolumeId) -> Outcome {
     let Origin::Copy(copy) = &volume.origin else { return Ok(()) };
     let source = state.volumes.get(&copy.source).filter(|source| copy.moves && source.is_ready()).cloned();
     let Some(source) = source else { return Ok(()) };
-    doom(state, source.id);
-    backup_target::follow(state, source.id, id);
-    user::follow(state, &source, &volume)
+    mark_for_deletion(state, source.id);
+    backup_target::transfer_series(state, source.id, id);
+    user::redirect_users(state, &source, &volume)
 }

@@ -1,7 +1,7 @@
 //! Work that replaces the content of a storage volume.
 
 use super::{copy, find, snapshot, user};
-use crate::apply::lookup::available;
+use crate::apply::lookup::find_available_volume;
 use crate::apply::{Outcome, copy_source, invalid, not_found, snapshot_stage};
 use crate::snapshot::{Snapshot, Stage, VolumeSpec};
 use crate::volume::{JobRecord, Work};
@@ -14,10 +14,10 @@ pub(super) fn begin(
     snapshots: &[Snapshot<VolumeSpec>],
     obsolete: &[SnapshotId],
 ) -> Outcome {
-    let found = available(state, id)?;
+    let found = find_available_volume(state, id)?;
     let name = &found.name;
-    user::at_rest(state, &found)?;
-    copy_source::not_a_source(state, id, None)?;
+    user::check_not_in_use(state, &found)?;
+    copy_source::check_not_being_copied(state, id, None)?;
     if state.snapshots_of_volume(id).any(|s| s.stage == Stage::Pending) {
         return Err(Rejected::Busy(format!("a snapshot of storage volume {name} is being taken")));
     }
@@ -44,7 +44,7 @@ pub(super) fn begin(
     Ok(())
 }
 
-/// Ends the job with this number, unless it has ended before.
+/// Ends the job with this number, unless it has already ended.
 pub(super) fn end(state: &mut ClusterState, id: VolumeId, number: u64, failed: Option<&String>) {
     let Some(volume) = state.volumes.get_mut(&id).filter(|v| v.job.number == number && v.job.work.is_some()) else {
         return;

@@ -5,7 +5,7 @@ use crate::apply::{Outcome, snapshot_stage};
 use crate::volume::{Report, Stage};
 use crate::{ClusterState, Epoch, Rejected, VolumeId, snapshot as stages};
 
-/// Accepts a report. One that comes twice, or too late, changes nothing.
+/// Accepts a report. A duplicate or late report changes nothing.
 pub(super) fn accept(state: &mut ClusterState, id: VolumeId, epoch: Epoch, report: &Report) -> Outcome {
     if *report == Report::Gone && state.volume_tombstones.contains_key(&id) {
         return Ok(());
@@ -29,9 +29,11 @@ pub(super) fn accept(state: &mut ClusterState, id: VolumeId, epoch: Epoch, repor
         Report::Ended { job, failed } => job::end(state, id, *job, failed.as_ref()),
         Report::Gone if volume.stage == Stage::Deleting => remove(state, id),
         Report::Gone => return Err(Rejected::Busy(format!("storage volume {} is not being deleted", volume.name))),
-        Report::Taken { snapshot, size } => snapshot_stage::settle(state, (id, *snapshot), stages::Stage::Ready, *size),
+        Report::Taken { snapshot, size } => {
+            snapshot_stage::record_result(state, (id, *snapshot), stages::Stage::Ready, *size)
+        }
         Report::NotTaken { snapshot, reason } => {
-            snapshot_stage::settle(state, (id, *snapshot), stages::Stage::Failed { reason: reason.clone() }, 0);
+            snapshot_stage::record_result(state, (id, *snapshot), stages::Stage::Failed { reason: reason.clone() }, 0);
         }
         Report::Removed(snapshot) => snapshot_stage::forget(state, (id, *snapshot)),
     }

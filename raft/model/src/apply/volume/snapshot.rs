@@ -2,8 +2,8 @@
 
 use std::collections::BTreeSet;
 
-use crate::apply::lookup::available;
-use crate::apply::snapshot_stage::free_name;
+use crate::apply::lookup::find_available_volume;
+use crate::apply::snapshot_stage::check_name_free;
 use crate::apply::{Outcome, exists, invalid, not_found};
 use crate::snapshot::{Snapshot, Stage, VolumeSpec};
 use crate::{ClusterState, Rejected, SnapshotId, SnapshotName, Timestamp, VolumeId};
@@ -17,8 +17,8 @@ pub(super) fn add(state: &mut ClusterState, wanted: &Snapshot<VolumeSpec>) -> Ou
         // The proposer retries because the first reply was lost.
         return if same.created_at == wanted.created_at { Ok(()) } else { Err(exists("snapshot id", wanted.id)) };
     }
-    let volume = available(state, wanted.volume)?;
-    fresh(state, wanted)?;
+    let volume = find_available_volume(state, wanted.volume)?;
+    check_new(state, wanted)?;
     let spec = VolumeSpec { config: volume.config, ..wanted.spec.clone() };
     let fresh = Snapshot { spec, stage: Stage::Pending, size: 0, ..wanted.clone() };
     state.volume_snapshots.insert(key, fresh);
@@ -26,7 +26,7 @@ pub(super) fn add(state: &mut ClusterState, wanted: &Snapshot<VolumeSpec>) -> Ou
 }
 
 /// Checks that the id is new, and the name free.
-fn fresh(state: &ClusterState, wanted: &Snapshot<VolumeSpec>) -> Outcome {
+fn check_new(state: &ClusterState, wanted: &Snapshot<VolumeSpec>) -> Outcome {
     let id = wanted.id;
     if state.snapshot_tombstones.contains_key(&id) {
         return Err(Rejected::Stale(format!("snapshot {id} was created before, and is deleted")));
@@ -34,7 +34,7 @@ fn fresh(state: &ClusterState, wanted: &Snapshot<VolumeSpec>) -> Outcome {
     if state.volume_snapshots.contains_key(&(wanted.volume, id)) {
         return Err(exists("snapshot id", id));
     }
-    free_name(state, wanted.volume, &wanted.name)
+    check_name_free(state, wanted.volume, &wanted.name)
 }
 
 fn find(state: &mut ClusterState, key: Key) -> Result<&mut Snapshot<VolumeSpec>, Rejected> {
@@ -45,18 +45,19 @@ pub(super) fn update(
     state: &mut ClusterState,
     key: Key,
     name: &SnapshotName,
-    (description, expires_at): (&String, Timestamp),
+    description: &str,
+    expires_at: Timestamp,
 ) -> Outcome {
     let found = find(state, key)?;
     if !found.is_ready() {
         return Err(Rejected::Busy(format!("snapshot {} is not ready", found.name)));
     }
     if found.name != *name {
-        free_name(state, key.0, name)?;
+        check_name_free(state, key.0, name)?;
     }
     let found = find(state, key)?;
     found.name = name.clone();
-    found.spec.description = description.clone();
+    found.spec.description = description.to_owned();
     found.expires_at = expires_at;
     Ok(())
 }
@@ -74,7 +75,7 @@ pub(super) fn incoming(
         if snapshot.volume != volume || !ids.insert(snapshot.id) || !names.insert(&snapshot.name) {
             return Err(invalid("snapshots", format!("{} comes twice, or is of another volume", snapshot.name)));
         }
-        fresh(state, snapshot)?;
+        check_new(state, snapshot)?;
         incoming.push(Snapshot { stage: Stage::Receiving, ..snapshot.clone() });
     }
     Ok(incoming)

@@ -1,7 +1,7 @@
 //! Instances and profiles that use storage volumes.
 //!
-//! An instance finds each of its volumes on its own member. While its guest runs, nobody replaces their content or takes
-//! them away; when a volume is renamed or moved, the devices follow.
+//! An instance finds each of its volumes on its own member. While its guest runs, the volumes cannot be overwritten or
+//! moved. When a volume is renamed or moved, the devices that refer to it are updated.
 
 use std::collections::BTreeSet;
 
@@ -18,8 +18,8 @@ fn wrong(key: &str, why: String) -> InvalidKey {
     InvalidKey { key: key.to_owned(), why }
 }
 
-/// Checks that a guest can have the volume where the device wants it.
-fn fit(volume: &CustomVolume, disk: &VolumeDisk) -> Result<(), InvalidKey> {
+/// Checks that the paths of the disk device suit the content type of the volume.
+fn check_content_type(volume: &CustomVolume, disk: &VolumeDisk) -> Result<(), InvalidKey> {
     let name = &volume.name;
     match (volume.content, &disk.path) {
         (Content::Files, Some(_)) => Ok(()),
@@ -34,11 +34,15 @@ fn fit(volume: &CustomVolume, disk: &VolumeDisk) -> Result<(), InvalidKey> {
     }
 }
 
-/// Checks that a device of the project fits a volume that it can mean. Without any, there is nothing to check.
-pub(in crate::apply) fn fits(state: &ClusterState, project: &ProjectName, disk: &VolumeDisk) -> Result<(), InvalidKey> {
+/// Checks that a disk device suits at least one of the ready volumes with its source name. Passes if there is none.
+pub(in crate::apply) fn check_disk(
+    state: &ClusterState,
+    project: &ProjectName,
+    disk: &VolumeDisk,
+) -> Result<(), InvalidKey> {
     let mut verdict = Ok(());
     for volume in state.volumes_named(&disk.pool, project, &disk.volume).filter(|volume| volume.is_ready()) {
-        verdict = fit(volume, disk);
+        verdict = check_content_type(volume, disk);
         if verdict.is_ok() {
             break;
         }
@@ -48,7 +52,7 @@ pub(in crate::apply) fn fits(state: &ClusterState, project: &ProjectName, disk: 
 
 /// Checks that an instance can use its volumes where it is, or wherever it may be placed. `runs` means that its guest
 /// is running or about to start.
-pub(in crate::apply) fn usable(state: &ClusterState, instance: &Instance, runs: bool) -> Outcome {
+pub(in crate::apply) fn check_usable(state: &ClusterState, instance: &Instance, runs: bool) -> Outcome {
     let owner = instance.placement.owner().map(|(node, _)| node);
     for (device, disk) in state.volume_disks(&instance.project, &instance.spec) {
         let refused = |wrong: InvalidKey| invalid(&format!("devices.{device}.{}", wrong.key), wrong.why);
@@ -62,8 +66,8 @@ pub(in crate::apply) fn usable(state: &ClusterState, instance: &Instance, runs: 
         if here.peek().is_none() {
             let volume = &first.name;
             let pool = &first.pool;
-            let there = called(state, first.owner);
-            let here = owner.map_or("MEMBER", |owner| called(state, owner));
+            let there = member_name(state, first.owner);
+            let here = owner.map_or("MEMBER", |owner| member_name(state, owner));
             let why = format!(
                 "storage volume {volume} is on {there}, and instance {} is not. If nobody uses the volume, `basalt storage \
                  volume move {pool}/{volume} {pool}/{volume} --destination-target {here}` brings it there",
@@ -72,8 +76,8 @@ pub(in crate::apply) fn usable(state: &ClusterState, instance: &Instance, runs: 
             return Err(refused(wrong(SOURCE.name(), why)));
         }
         for volume in here {
-            fit(volume, &disk).map_err(refused)?;
-            if let Some(why) = state.volume_busy(volume).filter(|_| runs) {
+            check_content_type(volume, &disk).map_err(refused)?;
+            if runs && let Some(why) = state.volume_busy(volume) {
                 return Err(Rejected::Busy(format!("storage volume {} {why}", volume.name)));
             }
             let is_apart =
@@ -83,28 +87,32 @@ pub(in crate::apply) fn usable(state: &ClusterState, instance: &Instance, runs: 
                 let mover = &mover.name;
                 return Err(Rejected::Busy(format!("storage volume {volume} is being moved with instance {mover}")));
             }
-            may_share(state, volume, Some(instance))?;
+            check_sharing(state, volume, Some(instance))?;
         }
     }
     Ok(())
 }
 
-fn called(state: &ClusterState, node: NodeId) -> &str {
+fn member_name(state: &ClusterState, node: NodeId) -> &str {
     state.members.get(&node).map_or("another member", |member| member.name.as_str())
 }
 
-/// Refuses a move that would leave a volume of the instance behind. On its new member, one of the same name is another one.
-pub(in crate::apply) fn keeps(state: &ClusterState, old: &Instance, new: &Instance) -> Outcome {
+/// Refuses a move that would leave a volume of the instance behind. A volume of the same name on the target is no
+/// substitute.
+pub(in crate::apply) fn check_none_left_behind(state: &ClusterState, old: &Instance, new: &Instance) -> Outcome {
     let Some(((from, _), (to, _))) = old.placement.owner().zip(new.placement.owner()) else { return Ok(()) };
     let had = state.volume_disks(&old.project, &old.spec);
     for (device, disk) in state.volume_disks(&new.project, &new.spec) {
         let is_kept = had.iter().any(|(_, held)| (&held.pool, &held.volume) == (&disk.pool, &disk.volume));
-        let Some(volume) = state.volume_on(from, &old.project, &disk).filter(|_| is_kept) else { continue };
+        if !is_kept {
+            continue;
+        }
+        let Some(volume) = state.volume_on(from, &old.project, &disk) else { continue };
         let name = &volume.name;
         let project = &new.project;
         let why = match state.volume_project(project) == volume.project {
             true if from != to => {
-                let member = called(state, from);
+                let member = member_name(state, from);
                 format!("storage volume {name} is on {member}, and does not move with the instance: detach it first")
             }
             false if !state.volumes_named(&disk.pool, project, name).any(CustomVolume::is_ready) => {
@@ -117,9 +125,9 @@ pub(in crate::apply) fn keeps(state: &ClusterState, old: &Instance, new: &Instan
     Ok(())
 }
 
-/// Refuses a disk that several instances would write to, unless its user says that its file system is made for that.
-/// `new` may be about to get the volume.
-pub(super) fn may_share(state: &ClusterState, volume: &CustomVolume, new: Option<&Instance>) -> Outcome {
+/// Refuses a block volume that several instances would write to, unless `security.shared` declares that its file system
+/// supports that. `new` is an instance that may be about to get the volume.
+pub(super) fn check_sharing(state: &ClusterState, volume: &CustomVolume, new: Option<&Instance>) -> Outcome {
     if volume.content != Content::Block || SECURITY_SHARED.of(&volume.config) {
         return Ok(());
     }
@@ -134,8 +142,8 @@ pub(super) fn may_share(state: &ClusterState, volume: &CustomVolume, new: Option
     }
 }
 
-/// Refuses to replace the content of a volume, or to take it away, while a guest uses it.
-pub(super) fn at_rest(state: &ClusterState, volume: &CustomVolume) -> Outcome {
+/// Refuses to overwrite or move a volume while a guest uses it.
+pub(super) fn check_not_in_use(state: &ClusterState, volume: &CustomVolume) -> Outcome {
     for user in state.instances_with(volume) {
         if let Placement::Moving(to) = &user.placement {
             return Err(to.busy(&user.name));
@@ -149,9 +157,10 @@ pub(super) fn at_rest(state: &ClusterState, volume: &CustomVolume) -> Outcome {
     Ok(())
 }
 
-/// Gives everybody who uses `old` the volume `new`, which is in `state` already. After a refusal, `state` is useless.
-pub(super) fn follow(state: &mut ClusterState, old: &CustomVolume, new: &CustomVolume) -> Outcome {
-    at_rest(state, old)?;
+/// Points all instances and profiles that use `old` to `new`, which must already be in `state`. After an error, the
+/// caller must discard the state.
+pub(super) fn redirect_users(state: &mut ClusterState, old: &CustomVolume, new: &CustomVolume) -> Outcome {
+    check_not_in_use(state, old)?;
     let users: Vec<Instance> = state.instances_with(old).cloned().collect();
     let mut profiles: Vec<_> = state.profiles_with(old).cloned().collect();
     if old.project != new.project {
@@ -169,7 +178,7 @@ pub(super) fn follow(state: &mut ClusterState, old: &CustomVolume, new: &CustomV
             format!("storage volume {volume} is used by instance {user}, which stays on its member: detach it first");
         return Err(Rejected::Busy(why));
     }
-    // Where other members have a volume of this name, only those instances mean `old` that are on its member.
+    // If other members have a volume of this name, only the instances on the member of `old` refer to it.
     let mut namesakes = state.volumes_named(&old.pool, &old.project, &old.name).filter(|volume| volume.is_ready());
     let has_namesakes = namesakes.any(|volume| ![old.id, new.id].contains(&volume.id));
     drop(namesakes);
@@ -202,13 +211,13 @@ pub(super) fn follow(state: &mut ClusterState, old: &CustomVolume, new: &CustomV
     for id in affected {
         state.instances.touch(id);
         if let Some(instance) = state.instances.get(&id) {
-            usable(state, instance, false)?;
+            check_usable(state, instance, false)?;
         }
     }
     Ok(())
 }
 
-/// Replaces a volume in devices. Returns whether it was there.
+/// Replaces references to a volume in `devices`. Returns whether there were any.
 fn replace(devices: &mut Devices, old: &CustomVolume, new: &CustomVolume) -> bool {
     let mut found = false;
     for properties in devices.values_mut().filter(|device| is_volume(device, &old.pool, &old.name)) {
@@ -236,10 +245,10 @@ pub(super) fn in_project(state: &ClusterState, project: &ProjectName) -> Option<
 
 /// Checks that each instance has its volumes on its member, and no disk that another one writes to. Profiles, and
 /// instances without an owner, may name a volume that was lost with its member.
-pub(super) fn check(state: &ClusterState, broken: &mut Vec<String>) {
+pub(super) fn check(state: &ClusterState, violations: &mut Vec<String>) {
     for instance in state.instances.values().filter(|instance| instance.placement.owner().is_some()) {
-        if let Err(why) = usable(state, instance, false) {
-            broken.push(format!("instance {} lacks a storage volume: {why}", instance.name));
+        if let Err(why) = check_usable(state, instance, false) {
+            violations.push(format!("instance {} lacks a storage volume: {why}", instance.name));
         }
     }
 }

@@ -1,4 +1,4 @@
-//! What a virtual machine sees an interface as.
+//! The network adapter that a virtual machine sees.
 
 use basalt_schema::keys::nic::{IO_BUS, TYPE};
 use serde::{Deserialize, Serialize};
@@ -11,9 +11,9 @@ pub enum NicBus {
     #[default]
     Virtio,
     Usb,
-    /// Intel's 82540EM, which the oldest systems know.
+    /// Intel's 82540EM, for which the oldest systems have a driver.
     E1000,
-    /// Intel's 82574L, which newer ones know instead.
+    /// Intel's 82574L, for which newer systems have a driver.
     E1000e,
 }
 

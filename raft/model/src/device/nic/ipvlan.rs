@@ -1,5 +1,5 @@
-//! Interfaces that share the hardware address of one of the member (`nictype=ipvlan`). Switches that accept a single
-//! hardware address at each of their ports accept instances with them.
+//! Interfaces that share the MAC address of a host interface (`nictype=ipvlan`). They work with switches that accept
+//! only one MAC address per port.
 
 use std::net::IpAddr;
 
@@ -7,29 +7,29 @@ use basalt_schema::keys::{InvalidKey, Key, nic};
 
 use crate::device::{Properties, bad};
 
-/// What such an interface is attached to, and what it reaches.
+/// Settings of an ipvlan interface.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Ipvlan {
-    /// The interface of the member.
+    /// The host interface that it is attached to.
     pub link: String,
-    /// Whether the member routes its packets and answers for its addresses (`l3s`). If not, the instance is in the
-    /// network of `link` like a host of its own (`l2`).
+    /// Whether the member routes the instance's packets and answers for its addresses (`l3s`). If not, the instance is
+    /// on the network of `link` like a separate host (`l2`).
     pub is_routed: bool,
     pub ipv4_gateway: Gateway,
     pub ipv6_gateway: Gateway,
 }
 
-/// Where an instance sends what is for none of its subnets.
+/// The default gateway of an instance.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Gateway {
     None,
-    /// To the member, which has routes.
+    /// The member, which routes the packets.
     Member,
     Address(IpAddr),
 }
 
 impl Ipvlan {
-    /// Reads an interface on `parent`, which is one of the member.
+    /// Parses an interface that is attached to the host interface `parent`.
     pub(super) fn parse(parent: String, properties: &Properties) -> Result<Self, InvalidKey> {
         let is_routed = nic::MODE.checked(properties)? == "l3s";
         let link = super::vlans::link(parent, properties)?;
@@ -55,7 +55,7 @@ impl Gateway {
         match (text.as_str(), text.parse::<IpAddr>()) {
             ("none", _) => Ok(Gateway::None),
             ("auto", _) if is_routed => Ok(Gateway::Member),
-            // The default, which means nothing here.
+            // `auto` is the default, and means no gateway in mode `l2`.
             ("auto", _) if key.text(properties).is_none() => Ok(Gateway::None),
             (_, Ok(ip)) if !is_routed && is_of_key(ip) => Ok(Gateway::Address(ip)),
             _ if is_routed => Err(bad(key.name(), "must be auto or none, except with nictype=ipvlan and mode=l2")),

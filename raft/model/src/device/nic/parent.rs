@@ -15,31 +15,31 @@ pub enum Parent {
     Network(NetworkName),
     /// An existing bridge on the member.
     Bridge(String),
-    /// Nothing: its other end is an interface of the member, which is left to the member's administrator.
+    /// Nothing: the other end of the link is a host interface, which the member's administrator configures.
     PointToPoint,
-    /// An interface of the member, which the instance's own one shares with its hardware address.
+    /// A host interface, whose MAC address the instance's interface shares.
     Ipvlan(Ipvlan),
-    /// An interface of the member, which the instance's own one shares under an address of its own.
+    /// A host interface, on which the instance's interface has its own MAC address.
     Macvlan(String),
-    /// An interface of the member, which moves into the instance and comes back when that stops.
+    /// A host interface, which moves into the instance and returns when the instance stops.
     Physical(String),
     /// The member itself, which routes to the addresses of the interface.
     Routed(Routed),
 }
 
-/// How an interface without a network is reached, and what it reaches.
+/// Settings of an interface with `nictype=routed`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Routed {
-    /// The interface of the member on which the member answers for the addresses.
+    /// The host interface on which the member answers for the instance's addresses.
     pub parent: Option<String>,
-    /// Whether the instance sends what is not for the member through it.
+    /// Whether the instance's default route uses this interface.
     pub ipv4_gateway: bool,
     pub ipv6_gateway: bool,
 }
 
 /// Keys of all interfaces.
 const COMMON: &[&str] = &[nic::TYPE.name(), nic::NICTYPE.name(), nic::NAME.name(), nic::MTU.name()];
-/// More keys of an interface that is attached to nothing.
+/// Additional keys of `nictype=p2p`. The following constants list those of the other types.
 const POINT_TO_POINT: &[&str] = &[nic::BOOT_PRIORITY.name(), nic::HWADDR.name(), nic::IO_BUS.name()];
 const IPVLAN: &[&str] = &[
     nic::PARENT.name(),
@@ -60,11 +60,11 @@ const ROUTED: &[&str] = &[
     nic::IPV6_ADDRESS.name(),
     nic::IPV6_GATEWAY.name(),
 ];
-/// Keys of all interfaces that have another end on the member.
+/// Keys of all interfaces that have a peer interface on the host.
 const RATES: &[&str] = &[nic::LIMITS_EGRESS.name(), nic::LIMITS_INGRESS.name(), nic::LIMITS_MAX.name()];
-/// Keys that neither networks nor bridges have.
-const UNSWITCHED: &[&str] = &[nic::IPV4_GATEWAY.name(), nic::IPV6_GATEWAY.name(), nic::MODE.name()];
-/// Keys that networks do not have.
+/// Keys that interfaces on managed networks and on bridges do not accept.
+const GATEWAY_AND_MODE: &[&str] = &[nic::IPV4_GATEWAY.name(), nic::IPV6_GATEWAY.name(), nic::MODE.name()];
+/// Keys that interfaces on managed networks do not accept.
 const VLANS: &[&str] = &[nic::VLAN.name(), nic::VLAN_TAGGED.name()];
 
 /// Only a container has a network namespace, in which the member sets up such interfaces.
@@ -117,7 +117,7 @@ impl Parent {
                 Ok(Parent::Physical(interface(properties, "nictype=physical needs an interface of the member")?))
             }
             "routed" => Ok(Parent::Routed(Routed {
-                parent: nic::PARENT.text(properties).map(valid).transpose()?,
+                parent: nic::PARENT.text(properties).map(validate_interface_name).transpose()?,
                 ipv4_gateway: Gateway::parse(&nic::IPV4_GATEWAY, properties, true)? == Gateway::Member,
                 ipv6_gateway: Gateway::parse(&nic::IPV6_GATEWAY, properties, true)? == Gateway::Member,
             })),
@@ -128,19 +128,18 @@ impl Parent {
         }
     }
 
-    /// Whether interfaces with this parent have `key`. On networks and bridges, more checks follow, because that depends
-    /// on the network.
+    /// Whether interfaces with this parent accept `key`. On networks and bridges, further checks depend on the network.
     fn has(&self, key: &str) -> bool {
         let more = match self {
-            Parent::Network(_) => return !UNSWITCHED.contains(&key) && !VLANS.contains(&key),
-            Parent::Bridge(_) => return !UNSWITCHED.contains(&key),
+            Parent::Network(_) => return !GATEWAY_AND_MODE.contains(&key) && !VLANS.contains(&key),
+            Parent::Bridge(_) => return !GATEWAY_AND_MODE.contains(&key),
             Parent::PointToPoint => POINT_TO_POINT,
             Parent::Ipvlan(_) => IPVLAN,
             Parent::Macvlan(_) => MACVLAN,
             Parent::Physical(_) => PHYSICAL,
             Parent::Routed(_) => ROUTED,
         };
-        let is_rate = self.has_other_end() && RATES.contains(&key);
+        let is_rate = self.has_host_peer() && RATES.contains(&key);
         COMMON.contains(&key) || more.contains(&key) || is_rate || nic::USER.rest(key).is_some()
     }
 
@@ -149,7 +148,7 @@ impl Parent {
             Parent::Network(network) => Reference::Network(network),
             Parent::Bridge(bridge) => Reference::Bridge(bridge),
             Parent::PointToPoint => Reference::Member,
-            // Not `parent`: a project that may use eth0 must not reach each VLAN that the member has there.
+            // `link` includes the VLAN: a project that may use eth0 must not reach every VLAN on it.
             Parent::Ipvlan(ipvlan) => Reference::Interface(&ipvlan.link),
             Parent::Macvlan(interface) | Parent::Physical(interface) => Reference::Interface(interface),
             Parent::Routed(Routed { parent, .. }) => parent.as_deref().map_or(Reference::Member, Reference::Interface),
@@ -174,8 +173,8 @@ impl Parent {
         }
     }
 
-    /// Whether the interface has another end on the member, with a name of its own.
-    pub fn has_other_end(&self) -> bool {
+    /// Whether the interface has a peer interface on the host.
+    pub fn has_host_peer(&self) -> bool {
         match self {
             Parent::Network(_) | Parent::Bridge(_) | Parent::PointToPoint | Parent::Routed(_) => true,
             Parent::Ipvlan(_) | Parent::Macvlan(_) | Parent::Physical(_) => false,
@@ -196,13 +195,13 @@ impl Parent {
     }
 }
 
-/// Returns `parent`, which is an interface of the member.
+/// Returns the host interface that the key `parent` names. `need` is the explanation if it is missing.
 fn interface(properties: &Properties, need: &str) -> Result<String, InvalidKey> {
     let name = nic::PARENT.text(properties);
-    valid(name.ok_or_else(|| bad(nic::PARENT.name(), format!("is missing: {need}")))?)
+    validate_interface_name(name.ok_or_else(|| bad(nic::PARENT.name(), format!("is missing: {need}")))?)
 }
 
-/// The name gets into an engine's configuration: accept only what the kernel accepts.
-fn valid(name: &str) -> Result<String, InvalidKey> {
+/// Validates an interface name by the kernel's rules, because it is written into an engine's configuration.
+fn validate_interface_name(name: &str) -> Result<String, InvalidKey> {
     NetworkName::new(name).map(String::from).map_err(|e| bad(nic::PARENT.name(), e.why))
 }

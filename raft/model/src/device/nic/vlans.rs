@@ -9,8 +9,8 @@ use serde::{Deserialize, Serialize};
 use super::Filter;
 use crate::device::{Properties, bad};
 
-/// The highest number that a VLAN can have.
-const LAST: u16 = 4094;
+/// The highest valid VLAN ID.
+const MAX_VLAN_ID: u16 = 4094;
 
 /// VLANs of an interface's port on a bridge.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
@@ -25,24 +25,25 @@ impl Vlans {
         let untagged = nic::VLAN.checked(properties)?;
         let tagged = nic::VLAN_TAGGED.text(properties).map(numbers).transpose();
         let tagged = tagged.map_err(|why| bad(nic::VLAN_TAGGED.name(), why))?.unwrap_or_default();
-        match () {
-            () if untagged.is_some_and(|vlan| tagged.contains(&vlan)) => {
-                Err(bad(nic::VLAN_TAGGED.name(), "holds the number in vlan, whose packets have no tag"))
-            }
-            () if !tagged.is_empty() && (filter.ipv4 || filter.ipv6) => {
-                Err(bad(nic::VLAN_TAGGED.name(), "does not work with filters of IP addresses, which drop all tags"))
-            }
-            () => Ok(Vlans { untagged, tagged }),
+        if untagged.is_some_and(|vlan| tagged.contains(&vlan)) {
+            return Err(bad(nic::VLAN_TAGGED.name(), "holds the number in vlan, whose packets have no tag"));
         }
+        if !tagged.is_empty() && (filter.ipv4 || filter.ipv6) {
+            return Err(bad(
+                nic::VLAN_TAGGED.name(),
+                "does not work with filters of IP addresses, which drop all tags",
+            ));
+        }
+        Ok(Vlans { untagged, tagged })
     }
 
-    /// Whether the port is left as the bridge makes it.
+    /// Whether the port keeps the default VLAN settings of the bridge.
     pub fn is_default(&self) -> bool {
         *self == Vlans::default()
     }
 }
 
-/// Returns the interface of the member that is shared: `parent`, or the one for its VLAN.
+/// Returns the host interface to attach to: `parent`, or its VLAN interface if `vlan` is set.
 pub(super) fn link(parent: String, properties: &Properties) -> Result<String, InvalidKey> {
     let Some(number) = nic::VLAN.checked(properties)? else { return Ok(parent) };
     let link = NetworkName::new(format!("{parent}.{number}"));
@@ -54,9 +55,9 @@ fn numbers(text: &str) -> Result<BTreeSet<u16>, String> {
     let range = |part: &str| {
         let (first, last) = part.split_once('-').unwrap_or((part, part));
         let ends = first.trim().parse::<u16>().ok().zip(last.trim().parse::<u16>().ok());
-        let range = ends.filter(|(first, last)| 0 < *first && first <= last && *last <= LAST);
+        let range = ends.filter(|(first, last)| 0 < *first && first <= last && *last <= MAX_VLAN_ID);
         let range = range.map(|(first, last)| first..=last);
-        range.ok_or_else(|| format!("{part:?} is not a VLAN (1 to {LAST}), or a range such as 20-29"))
+        range.ok_or_else(|| format!("{part:?} is not a VLAN (1 to {MAX_VLAN_ID}), or a range such as 20-29"))
     };
     let ranges: Vec<_> = text.split(',').map(range).collect::<Result<_, String>>()?;
     Ok(ranges.into_iter().flatten().collect())

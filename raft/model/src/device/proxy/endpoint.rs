@@ -1,4 +1,4 @@
-//! Where proxies listen, and where they lead.
+//! The `listen` and `connect` addresses of proxies.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -20,12 +20,12 @@ pub enum Endpoint {
     Unix(String),
 }
 
-/// An endpoint as a running proxy has it.
+/// The serialized forms of an endpoint that running proxy processes may have.
 #[derive(Deserialize)]
 #[serde(untagged)]
 enum Stored {
     Text(String),
-    /// `{"Tcp":"0.0.0.0:80"}`: the process has run since before there were several ports.
+    /// `{"Tcp":"0.0.0.0:80"}`: the form of a process that was started before port ranges were supported.
     Single(BTreeMap<String, String>),
 }
 
@@ -96,7 +96,7 @@ impl FromStr for Endpoint {
     }
 }
 
-/// Reads an address that stands before ports: there, one of IPv6 is in brackets.
+/// Parses the address part of an endpoint, in which an IPv6 address has brackets.
 fn ip(text: &str) -> Option<IpAddr> {
     match text.strip_prefix('[') {
         Some(rest) => rest.strip_suffix(']')?.parse::<Ipv6Addr>().ok().map(IpAddr::V6),

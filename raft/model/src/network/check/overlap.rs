@@ -5,8 +5,8 @@ use crate::ClusterState;
 use crate::level::LEVEL_10;
 use crate::rejected::{Outcome, invalid};
 
-/// Whether the subnets of one family may overlap. Those of one project may not: its access control lists identify
-/// instances by address, across its networks.
+/// Whether the subnets of two networks may overlap in one address family. They never may within one project, because
+/// its access control lists identify instances by address, across its networks.
 pub(super) fn is_allowed(state: &ClusterState, one: &Network, other: &Network, v4: bool) -> bool {
     let is_hidden = |n: &Network| n.kind == NetworkKind::Ovn && (n.nat(v4) || n.uplink().is_none());
     state.feature_level >= LEVEL_10 && one.project != other.project && is_hidden(one) && is_hidden(other)
@@ -36,6 +36,6 @@ pub(super) fn check_peers(state: &ClusterState, network: &Network) -> Outcome {
 /// Returns the networks that are peered with `of` from both sides, with `changed` in place of its stored version.
 fn peers<'a>(state: &'a ClusterState, changed: &'a Network, of: &'a Network) -> impl Iterator<Item = &'a Network> {
     let targets = of.peers.values().map(|peer| &peer.target);
-    let others = targets.filter_map(move |id| if changed.goes_by(id) { Some(changed) } else { state.networks.get(id) });
-    others.filter(move |other| other.peers.values().any(|back| of.goes_by(&back.target)))
+    let others = targets.filter_map(move |id| if changed.has_id(id) { Some(changed) } else { state.networks.get(id) });
+    others.filter(move |other| other.peers.values().any(|back| of.has_id(&back.target)))
 }

@@ -10,9 +10,9 @@ use crate::keys::bridge;
 use crate::member::Member;
 use crate::rejected::{Outcome, invalid};
 
-/// Refuses routes that would take traffic away from a bridge, the network itself included, and a subnet that such a
-/// route would take away. Logical networks may be behind the bridge.
-pub(super) fn apart(state: &ClusterState, network: &Network) -> Outcome {
+/// Refuses overlaps between the routes of this bridge and the subnets or routes of any bridge, and between its subnets
+/// and the routes of any bridge. Routes may overlap logical networks, which can be behind the bridge.
+pub(super) fn check_no_overlap(state: &ClusterState, network: &Network) -> Outcome {
     let overlap = |a: &IpNet, b: &IpNet| a.contains(b) || b.contains(a);
     let routes = network.routes();
     let others = state.networks.values().filter(|other| other.kind == NetworkKind::Bridge && !other.is(network));
@@ -35,9 +35,9 @@ pub(super) fn apart(state: &ClusterState, network: &Network) -> Outcome {
     Ok(())
 }
 
-/// Refuses routes that hold the address of a member: the others would look for it behind the bridge, and the cluster
-/// could lose its quorum.
-pub(super) fn spare_members(state: &ClusterState, network: &Network) -> Outcome {
+/// Refuses routes that contain the address of a member. The other members would send its traffic to the bridge, and the
+/// cluster could lose its quorum.
+pub(super) fn check_no_member_address(state: &ClusterState, network: &Network) -> Outcome {
     for net in network.routes() {
         if let Some((member, ip)) = member_in(state, &net) {
             return Err(invalid(key(&net), format!("{net} contains {ip}, an address of member {}", member.name)));

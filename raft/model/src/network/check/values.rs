@@ -1,5 +1,5 @@
-//! Values that are wrong for a bridge only together with others. Hosts refuse to build such a bridge, so no instance on
-//! it would start; apply refuses them when they are set.
+//! Checks of bridge settings that depend on each other. Hosts refuse to set up a bridge with inconsistent settings, so
+//! no instance on it would start. Apply therefore refuses such values when they are set.
 
 use std::net::{Ipv4Addr, Ipv6Addr};
 
@@ -12,10 +12,7 @@ use crate::network::tunnel;
 use crate::rejected::{Outcome, invalid};
 use crate::{ClusterState, NetworkName};
 
-/// Checks the address and prefix length of a bridge.
-///
-/// # Errors
-/// Gives the reason for the refusal.
+/// Checks the IPv4 address and prefix length of a bridge.
 pub fn subnet4(net: Ipv4Net) -> Result<(), String> {
     let own = net.addr();
     let prefix = net.prefix_len();
@@ -24,40 +21,28 @@ pub fn subnet4(net: Ipv4Net) -> Result<(), String> {
     require(host, || format!("{net} is not the address of a host in its subnet"))
 }
 
-/// Checks the IPv6 address and prefix length of a bridge. If `chosen`, clients choose their own addresses in the subnet.
-///
-/// # Errors
-/// Gives the reason for the refusal.
-pub fn subnet6(net: Ipv6Net, chosen: bool) -> Result<(), String> {
+/// Checks the IPv6 address and prefix length of a bridge. `uses_slaac` means that clients choose their own addresses.
+pub fn subnet6(net: Ipv6Net, uses_slaac: bool) -> Result<(), String> {
     let own = net.addr();
     let prefix = net.prefix_len();
     let usable = !own.is_multicast() && !own.is_unicast_link_local() && !own.is_loopback();
     require(usable && own != net.network(), || format!("{net} is not the address of a host in its subnet"))?;
-    require(!chosen || prefix == 64, || format!("{net}: clients choose addresses in a /64 only"))?;
+    require(!uses_slaac || prefix == 64, || format!("{net}: clients choose addresses in a /64 only"))?;
     require((16..=120).contains(&prefix), || format!("{net}: the prefix length must be between 16 and 120"))
 }
 
 /// Checks that DHCP can assign a range of addresses in the subnet.
-///
-/// # Errors
-/// Gives the reason for the refusal.
-pub fn range4(subnet: Ipv4Net, (first, last): (Ipv4Addr, Ipv4Addr)) -> Result<(), String> {
+pub fn range4(subnet: Ipv4Net, first: Ipv4Addr, last: Ipv4Addr) -> Result<(), String> {
     let good = first <= last && subnet.contains(&first) && subnet.contains(&last);
     require(good, || format!("range {first}-{last} is not inside {}", subnet.trunc()))
 }
 
 /// Checks that the gateway that DHCP announces is in the subnet.
-///
-/// # Errors
-/// Gives the reason for the refusal.
 pub fn gateway4(subnet: Ipv4Net, gateway: Ipv4Addr) -> Result<(), String> {
     require(subnet.contains(&gateway), || format!("gateway {gateway} is not in {}", subnet.trunc()))
 }
 
 /// Parses routes that DHCP announces: a comma-separated list of alternating subnets and gateways.
-///
-/// # Errors
-/// Describes what is wrong with `text`.
 pub fn routes4(text: &str) -> Result<Vec<(Ipv4Net, Ipv4Addr)>, String> {
     let parts: Vec<&str> = text.split(',').map(str::trim).collect();
     let route = |pair: &[&str]| match pair {
@@ -72,14 +57,11 @@ pub fn routes4(text: &str) -> Result<Vec<(Ipv4Net, Ipv4Addr)>, String> {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ExternalInterface {
     pub name: NetworkName,
-    /// The interface and the number of the VLAN that it is made for; `None` if it exists without us.
+    /// The parent and the VLAN ID from which Basalt creates the interface; `None` for an existing interface.
     pub vlan: Option<(NetworkName, u16)>,
 }
 
 /// Parses the external interfaces of a bridge: comma-separated names, or `NAME/PARENT/VLAN`.
-///
-/// # Errors
-/// Names the part that is not an interface.
 pub fn external(text: &str) -> Result<Vec<ExternalInterface>, String> {
     let name = |text: &str| NetworkName::new(text).ok().filter(|name| name.as_str() != "lo");
     let interface = |part: &str| match part.split('/').collect::<Vec<_>>().as_slice() {
@@ -97,9 +79,6 @@ pub fn external(text: &str) -> Result<Vec<ExternalInterface>, String> {
 }
 
 /// Checks the MTU of a bridge, with or without IPv6.
-///
-/// # Errors
-/// Gives the reason for the refusal.
 pub fn mtu(mtu: u64, ipv6: bool) -> Result<(), String> {
     let least = if ipv6 { 1280 } else { 68 };
     require((least..=65_535).contains(&mtu), || format!("MTU {mtu} is not between {least} and 65535"))
@@ -109,8 +88,8 @@ fn require(good: bool, mistake: impl FnOnce() -> String) -> Result<(), String> {
     if good { Ok(()) } else { Err(mistake()) }
 }
 
-/// Checks the values of a bridge that differ from those `before`, and those that depend on them. The rest stays as
-/// earlier releases accepted it.
+/// Checks the values of a bridge that differ from `before`, and the values that depend on them. Other values are not
+/// checked, because earlier releases may have accepted them.
 pub(crate) fn check_changed(state: &ClusterState, network: &Network, before: Option<&Network>) -> Outcome {
     if state.feature_level < LEVEL_9 {
         return Ok(());
@@ -126,18 +105,20 @@ pub(crate) fn check_changed(state: &ClusterState, network: &Network, before: Opt
         let ranges = bridge::IPV4_DHCP_RANGES.name();
         if changed(&[address, ranges]) {
             let mut all = network.ranges(&bridge::IPV4_DHCP_RANGES).into_iter();
-            wrong(ranges, all.try_for_each(|range| range4(subnet, range)))?;
+            wrong(ranges, all.try_for_each(|(first, last)| range4(subnet, first, last)))?;
         }
         let gateway = bridge::IPV4_DHCP_GATEWAY.name();
-        if let Some(text) = bridge::IPV4_DHCP_GATEWAY.text(config).filter(|_| changed(&[address, gateway])) {
+        if let Some(text) = bridge::IPV4_DHCP_GATEWAY.text(config)
+            && changed(&[address, gateway])
+        {
             let parsed = text.parse().map_err(|_| format!("{text:?} is not an IPv4 address"));
             wrong(gateway, parsed.and_then(|ip| gateway4(subnet, ip)))?;
         }
     }
-    families(network, &changed)?;
+    check_formats(network, &changed)?;
     tunnel::check(network)?;
     if changed(&[bridge::IPV4_ROUTES.name(), bridge::IPV6_ROUTES.name()]) {
-        routes::spare_members(state, network)?;
+        routes::check_no_member_address(state, network)?;
     }
     if let Some(subnet) = network.subnet6() {
         let ranges = bridge::IPV6_DHCP_RANGES.name();
@@ -159,8 +140,8 @@ pub(crate) fn check_changed(state: &ClusterState, network: &Network, before: Opt
     Ok(())
 }
 
-/// Checks keys whose table accepts more than one family, or any text.
-fn families(network: &Network, changed: &impl Fn(&[&str]) -> bool) -> Outcome {
+/// Checks the keys for which the key table is too lenient: it accepts either address family, or any text.
+fn check_formats(network: &Network, changed: &impl Fn(&[&str]) -> bool) -> Outcome {
     let config = &network.config;
     let v4 = |text: &str| require(text.parse::<Ipv4Addr>().is_ok(), || format!("{text:?} is not an IPv4 address"));
     let v6 = |text: &str| require(text.parse::<Ipv6Addr>().is_ok(), || format!("{text:?} is not an IPv6 address"));

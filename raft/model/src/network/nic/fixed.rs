@@ -2,14 +2,14 @@
 //! fit the network, and no two interfaces on it may have the same, whatever their projects: the second would take over
 //! the traffic of the first.
 //!
-//! Only what a command changes is checked. Earlier releases accepted more, and a new subnet leaves addresses behind;
-//! neither may block other changes to an instance or its profiles. IP addresses on logical networks are in
-//! `ClusterState::addresses`.
+//! Only the addresses that a command changes are checked. Earlier releases accepted more, and a change of subnet can
+//! invalidate existing addresses; neither may block other changes to an instance or its profiles. IP addresses on
+//! logical networks are in `ClusterState::addresses`.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 
-use super::{Properties, fits, routed, routes};
+use super::{Properties, check_fixed_addresses, routed, routes};
 use crate::device::{self, Device, Nic};
 use crate::instance::address::{Address, in_device};
 use crate::instance::{Devices, Instance};
@@ -20,7 +20,7 @@ use crate::profile::Profile;
 use crate::rejected::{Outcome, invalid};
 use crate::{ClusterState, Mac, NetworkKey, ProjectName, Rejected};
 
-/// An interface on a managed network, and what is fixed for it.
+/// An interface on a managed network, with its fixed addresses.
 struct Interface<'a> {
     device: String,
     network: &'a Network,
@@ -32,7 +32,7 @@ struct Interface<'a> {
 impl<'a> Interface<'a> {
     fn new(state: &'a ClusterState, project: &ProjectName, device: &str, nic: &Nic) -> Option<Self> {
         let network = state.network_on(project, nic)?;
-        let ips = nic.addresses().filter(|_| network.kind == NetworkKind::Bridge).collect();
+        let ips = if network.kind == NetworkKind::Bridge { nic.addresses().collect() } else { Vec::new() };
         Some(Interface { device: device.to_owned(), network, mac: nic.mac, ips })
     }
 
@@ -59,10 +59,13 @@ impl<'a> Interface<'a> {
         self.addresses().any(|own| own == address)
     }
 
-    /// Returns the IPv6 address that follows from a hardware address on a bridge, or the reverse. An interface that has
-    /// the hardware address uses both.
+    /// Returns the EUI-64 address that is derived from a MAC address on a bridge, or the reverse. An interface that has
+    /// the MAC address uses both.
     fn counterpart(&self, address: Address) -> Option<Address> {
-        let subnet = self.network.subnet6().filter(|_| self.network.kind == NetworkKind::Bridge)?;
+        if self.network.kind != NetworkKind::Bridge {
+            return None;
+        }
+        let subnet = self.network.subnet6()?;
         match address {
             Address::Mac(mac) => Some(Address::Ip(eui64(subnet, mac)?.into())),
             Address::Ip(IpAddr::V6(ip)) => {
@@ -78,8 +81,8 @@ impl<'a> Interface<'a> {
     /// say what the interface may send.
     fn check_fit(&self, ip: IpAddr) -> Outcome {
         let fit = match ip {
-            IpAddr::V4(ip) if self.network.subnet4().is_some() => fits(self.network, Some(ip), None),
-            IpAddr::V6(ip) if self.network.subnet6().is_some() => fits(self.network, None, Some(ip)),
+            IpAddr::V4(ip) if self.network.subnet4().is_some() => check_fixed_addresses(self.network, Some(ip), None),
+            IpAddr::V6(ip) if self.network.subnet6().is_some() => check_fixed_addresses(self.network, None, Some(ip)),
             IpAddr::V4(_) | IpAddr::V6(_) => Ok(()),
         };
         fit.map_err(|wrong| invalid(&format!("devices.{}.{}", self.device, wrong.key), wrong.why))
@@ -97,11 +100,8 @@ impl<'a> Interface<'a> {
     }
 }
 
-/// Checks the addresses that an instance has after a change, but not before it.
-///
-/// # Errors
-/// Refuses an address that does not fit its network, or that another interface has. The error does not say whose it is:
-/// that may be an instance of another project.
+/// Checks the fixed addresses that a change adds to an instance. Refuses an address that does not fit its network, or
+/// that another interface has. The error does not name the holder, which may be in another project.
 pub(crate) fn check(before: &ClusterState, after: &ClusterState, instance: &Instance) -> Outcome {
     if after.feature_level < LEVEL_9 {
         return Ok(());
@@ -126,9 +126,9 @@ pub(crate) fn check(before: &ClusterState, after: &ClusterState, instance: &Inst
             }
             let twice = holders.get(&(network.id(), address)).is_some_and(|holders| *holders > 1);
             let profiles = profiles.get_or_insert_with(|| in_profiles(after));
-            let counterpart = interface.counterpart(address).filter(|_| after.feature_level >= LEVEL_10);
+            let counterpart = if after.feature_level >= LEVEL_10 { interface.counterpart(address) } else { None };
             let mut both = counterpart.into_iter().chain([address]);
-            if twice || both.any(|address| has_other(after, profiles, instance, network, address)) {
+            if twice || both.any(|address| is_used_by_other_instance(after, profiles, instance, network, address)) {
                 let why = format!("devices.{device}: another interface on network {} has {address}", network.name);
                 return Err(Rejected::Taken(why));
             }
@@ -158,7 +158,7 @@ impl ClusterState {
     }
 }
 
-/// Returns the addresses that are fixed in profiles, each with these profiles.
+/// Returns the addresses that are fixed in profiles, each with the profiles that contain it.
 fn in_profiles(state: &ClusterState) -> BTreeMap<Address, Vec<&Profile>> {
     let mut found: BTreeMap<Address, Vec<&Profile>> = BTreeMap::new();
     for profile in state.profiles.values() {
@@ -170,7 +170,7 @@ fn in_profiles(state: &ClusterState) -> BTreeMap<Address, Vec<&Profile>> {
 }
 
 /// Whether an interface of another instance has the address on this network.
-fn has_other(
+fn is_used_by_other_instance(
     state: &ClusterState,
     profiles: &BTreeMap<Address, Vec<&Profile>>,
     instance: &Instance,
@@ -183,10 +183,8 @@ fn has_other(
     others.any(|other| Interface::all(state, other).iter().any(|i| i.network.is(network) && i.has(address)))
 }
 
-/// Checks the fixed addresses of a profile's devices, except those that are already `present` on the same network.
-///
-/// # Errors
-/// Refuses an address that does not fit its network.
+/// Checks that the fixed addresses of a profile's devices fit their networks, except for those that are already
+/// `present` on the same network.
 pub(crate) fn check_profile(state: &ClusterState, profile: &Profile, present: &Devices) -> Outcome {
     if state.feature_level < LEVEL_9 {
         return Ok(());
@@ -201,27 +199,35 @@ pub(crate) fn check_profile(state: &ClusterState, profile: &Profile, present: &D
     Ok(())
 }
 
-/// Returns why fixed addresses of the instance have no effect: they do not fit their bridges, and DHCP leaves them out.
-pub(crate) fn stranded(state: &ClusterState, instance: &Instance) -> Vec<String> {
+/// Returns a warning for each fixed address of the instance that does not fit its bridge, and that DHCP therefore
+/// ignores.
+pub(crate) fn unusable_address_warnings(state: &ClusterState, instance: &Instance) -> Vec<String> {
     let profiles = instance.spec.profiles.iter().filter_map(|name| state.profile_of(&instance.project, name));
     let mut all = instance.spec.devices.values().chain(profiles.flat_map(|profile| profile.devices.values()));
-    // Most instances have none, and their devices need not be merged.
+    // Most instances have no fixed IP address, so avoid expanding their devices.
     if !all.any(|properties| in_device(properties).any(|address| matches!(address, Address::Ip(_)))) {
         return Vec::new();
     }
     let devices = state.expanded_devices(&instance.project, &instance.spec);
-    let unfit = devices.iter().filter_map(|(name, properties)| unfit(state, &instance.project, name, properties).err());
+    let unfit = devices
+        .iter()
+        .filter_map(|(name, properties)| check_device_addresses(state, &instance.project, name, properties).err());
     unfit.map(|why| format!("{why}; it gets another address")).collect()
 }
 
 /// Whether a device has a fixed address that does not fit this network.
-pub(crate) fn misfits(state: &ClusterState, project: &ProjectName, device: &Device, network: &NetworkKey) -> bool {
+pub(crate) fn has_unusable_address(
+    state: &ClusterState,
+    project: &ProjectName,
+    device: &Device,
+    network: &NetworkKey,
+) -> bool {
     let interface = device.nic().and_then(|nic| Interface::new(state, project, "", nic));
-    let interface = interface.filter(|interface| interface.network.goes_by(network));
+    let interface = interface.filter(|interface| interface.network.has_id(network));
     interface.is_some_and(|interface| interface.ips.iter().any(|ip| interface.check_fit(*ip).is_err()))
 }
 
-fn unfit(state: &ClusterState, project: &ProjectName, name: &str, properties: &Properties) -> Outcome {
+fn check_device_addresses(state: &ClusterState, project: &ProjectName, name: &str, properties: &Properties) -> Outcome {
     let interface = Interface::of_device(state, project, name, properties);
     interface.map_or(Ok(()), |interface| interface.ips.iter().try_for_each(|ip| interface.check_fit(*ip)))
 }

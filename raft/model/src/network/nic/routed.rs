@@ -1,6 +1,6 @@
-//! Addresses of interfaces that have no network, but to which their members route (`nictype=routed` and `ipvlan`). No
-//! two in the cluster may have the same, as two members would answer for it. One in the subnet of a bridge would take
-//! over the traffic of the interface that has it there, and one of a member that of the cluster.
+//! Addresses of interfaces that have no network, but to which their members route (`nictype=routed` and `ipvlan`). Each
+//! address must be unique in the cluster, or two members would answer for it. An address in the subnet of a bridge
+//! would divert the traffic of an interface there, and the address of a member would divert cluster traffic.
 //!
 //! Only what a command changes is checked, as in [`super::fixed`].
 
@@ -14,10 +14,8 @@ use crate::network::{Network, NetworkKind, check};
 use crate::rejected::{Outcome, invalid};
 use crate::{ClusterState, Rejected};
 
-/// Checks the routed addresses that an instance has after a change, but not before it.
-///
-/// # Errors
-/// Refuses an address of a bridge or a member, or that another interface has. The error does not say whose it is.
+/// Checks the routed addresses that a change adds to an instance. Refuses an address of a bridge, a member or another
+/// interface. The error does not name the other interface.
 pub(super) fn check(before: &ClusterState, after: &ClusterState, instance: &Instance) -> Outcome {
     let now = addresses(after, instance);
     if now.is_empty() {
@@ -34,7 +32,7 @@ pub(super) fn check(before: &ClusterState, after: &ClusterState, instance: &Inst
         if check::member_in(after, &(*ip).into()).is_some() {
             return Err(invalid(&field, format!("{ip} is an address of a member")));
         }
-        if now.iter().filter(|(_, other)| other == ip).count() > 1 || has_other(after, instance, *ip) {
+        if now.iter().filter(|(_, other)| other == ip).count() > 1 || is_used_by_other_instance(after, instance, *ip) {
             return Err(Rejected::Taken(format!("{field}: another interface has {ip}")));
         }
     }
@@ -51,7 +49,7 @@ fn addresses(state: &ClusterState, instance: &Instance) -> Vec<(String, IpAddr)>
 }
 
 /// Whether the address is routed to another instance.
-fn has_other(state: &ClusterState, instance: &Instance, ip: IpAddr) -> bool {
+fn is_used_by_other_instance(state: &ClusterState, instance: &Instance, ip: IpAddr) -> bool {
     let address = Address::Ip(ip);
     let sharing = state.profiles.values().filter(|p| p.devices.values().flat_map(in_device).any(|one| one == address));
     let users = sharing.flat_map(|profile| state.profile_users(&profile.project, &profile.name));

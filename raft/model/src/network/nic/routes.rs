@@ -15,8 +15,8 @@ use crate::network::{Network, NetworkKind, check};
 use crate::rejected::{Outcome, invalid};
 use crate::{ClusterState, InstanceId, ProjectName, Rejected};
 
-/// Bounds the time that apply spends comparing routes.
-const MOST_ROUTES: usize = 256;
+/// Maximum number of routes of one instance. It bounds the time that apply spends comparing routes.
+const MAX_ROUTES: usize = 256;
 
 /// A subnet that is routed to an interface.
 #[derive(Debug)]
@@ -29,13 +29,19 @@ pub struct Route<'a> {
 impl ClusterState {
     /// Returns the routes of an instance's interfaces on bridges.
     pub fn bridge_routes(&self, instance: &Instance) -> Vec<Route<'_>> {
-        interfaces(self, instance).iter().flat_map(|(name, nic)| of(self, &instance.project, name, nic)).collect()
+        interfaces(self, instance)
+            .iter()
+            .flat_map(|(name, nic)| routes_of_nic(self, &instance.project, name, nic))
+            .collect()
     }
 
     /// Whether a new interface with these properties could keep the routes in `key`.
     pub fn can_route(&self, project: &ProjectName, properties: &Properties, key: &str) -> bool {
         let device = device::parse(properties).ok();
-        let routes = device.as_ref().and_then(|device| Some(of(self, project, "", device.nic()?))).unwrap_or_default();
+        let routes = device
+            .as_ref()
+            .and_then(|device| Some(routes_of_nic(self, project, "", device.nic()?)))
+            .unwrap_or_default();
         let claimed = LazyCell::new(|| claimed(self, None));
         routes.iter().filter(|route| route.key() == key).all(|route| route.check(self, &claimed).is_ok())
     }
@@ -46,16 +52,17 @@ impl Route<'_> {
         if self.subnet.addr().is_ipv4() { IPV4_ROUTES.name() } else { IPV6_ROUTES.name() }
     }
 
-    /// The errors name no other object, which may belong to another project.
+    /// Checks that the route overlaps nothing else. The errors do not name the other object, which may be in another
+    /// project.
     fn check(&self, state: &ClusterState, claimed: &[IpNet]) -> Outcome {
         let Route { bridge, subnet, device } = self;
         let field = format!("devices.{device}.{}", self.key());
         let overlaps = |other: IpNet| subnet.contains(&other) || other.contains(subnet);
         let uses_it = |network: &Network| {
             let is_other_bridge = network.kind == NetworkKind::Bridge && !network.is(bridge);
-            let own = network.subnets().filter(|_| network.kind != NetworkKind::Physical);
-            let routed = network.routes().into_iter().filter(|_| is_other_bridge);
-            own.chain(routed).chain(network.listening().map(IpNet::from)).any(overlaps)
+            (network.kind != NetworkKind::Physical && network.subnets().any(overlaps))
+                || (is_other_bridge && network.routes().into_iter().any(overlaps))
+                || network.listening().map(IpNet::from).any(overlaps)
         };
         let v4 = subnet.addr().is_ipv4();
         if !bridge.subnets().any(|own| own.addr().is_ipv4() == v4) {
@@ -72,7 +79,7 @@ impl Route<'_> {
     }
 }
 
-/// Checks the routes that an instance has after a change, but not before it.
+/// Checks the routes that a change adds to an instance.
 pub(super) fn check(before: &ClusterState, after: &ClusterState, instance: &Instance) -> Outcome {
     let mut known = before.instances.get(&instance.id).map(|known| before.bridge_routes(known)).unwrap_or_default();
     let (old, new): (Vec<_>, Vec<_>) = after.bridge_routes(instance).into_iter().partition(|route| {
@@ -82,10 +89,10 @@ pub(super) fn check(before: &ClusterState, after: &ClusterState, instance: &Inst
     if new.is_empty() {
         return Ok(());
     }
-    if old.len() + new.len() > MOST_ROUTES {
+    if old.len() + new.len() > MAX_ROUTES {
         return Err(invalid(
             "devices",
-            format!("at most {MOST_ROUTES} subnets can be routed to an instance on bridges"),
+            format!("at most {MAX_ROUTES} subnets can be routed to an instance on bridges"),
         ));
     }
     let mut claimed = claimed(after, Some(instance.id));
@@ -93,7 +100,7 @@ pub(super) fn check(before: &ClusterState, after: &ClusterState, instance: &Inst
     new.iter().try_for_each(|route| route.check(after, &claimed).map(|()| claimed.push(route.subnet)))
 }
 
-fn of<'a>(state: &'a ClusterState, project: &ProjectName, device: &str, nic: &Nic) -> Vec<Route<'a>> {
+fn routes_of_nic<'a>(state: &'a ClusterState, project: &ProjectName, device: &str, nic: &Nic) -> Vec<Route<'a>> {
     let bridge = state.network_on(project, nic).filter(|network| network.kind == NetworkKind::Bridge);
     let route = |subnet: &IpNet| Some(Route { bridge: bridge?, subnet: *subnet, device: device.to_owned() });
     nic.logical.routes.iter().filter_map(route).collect()
@@ -104,14 +111,15 @@ fn claimed(state: &ClusterState, except: Option<InstanceId>) -> Vec<IpNet> {
     let mut all = Vec::new();
     for instance in state.instances.values().filter(|instance| Some(instance.id) != except) {
         for (name, nic) in interfaces(state, instance) {
-            all.extend(of(state, &instance.project, &name, &nic).iter().map(|route| route.subnet));
+            all.extend(routes_of_nic(state, &instance.project, &name, &nic).iter().map(|route| route.subnet));
             all.extend(nic.logical.external_routes);
         }
     }
     all
 }
 
-/// Returns the interfaces of an instance that has routes. Few have any, and the devices of the others need not be parsed.
+/// Returns the interfaces of an instance, or none if it has no routes. That avoids parsing the devices of most
+/// instances.
 fn interfaces(state: &ClusterState, instance: &Instance) -> Vec<(String, Nic)> {
     if !state.has_device_key(instance, ROUTE_KEYS) {
         return Vec::new();

@@ -23,7 +23,7 @@ use crate::{ClusterState, Mac, NetworkKey, ProjectName, ZoneName};
 pub type Seen = BTreeMap<Mac, Vec<IpAddr>>;
 
 /// Maximum number of observed addresses to publish per interface; a guest may give itself any number.
-const SEEN_AT_MOST: usize = 8;
+const MAX_OBSERVED_ADDRESSES: usize = 8;
 
 /// One resource record. All names, including those in the data, are absolute, in lower case and without trailing dot.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
@@ -43,7 +43,8 @@ struct Host<'a> {
 }
 
 impl Host<'_> {
-    /// Returns its name in a zone, if it has one there. Networks of the same name in two projects must not share one.
+    /// Returns the host's name in a zone, if it has one. Networks of the same name in two projects must not share a
+    /// name.
     fn name(&self, zone: &ZoneName, project: &ProjectName) -> Option<String> {
         let label = match self.instance {
             Some(instance) if instance.project == *project => instance.name.to_string(),
@@ -78,7 +79,7 @@ pub fn content(state: &ClusterState, zone: &Zone, seen: &Seen) -> Vec<Rr> {
     let found = hosts(state, zone, seen);
     let generated = found.iter().flat_map(|host| [forward(zone, host), reverse(state, zone, host)]).flatten();
     all.extend(generated.filter(|rr| !aliases.contains(&rr.name)));
-    one_lifetime(&mut all);
+    unify_ttls(&mut all);
     all.sort();
     all.dedup();
     all
@@ -89,7 +90,7 @@ fn rr(name: &str, ttl: u32, data: Data) -> Rr {
 }
 
 /// Gives records of the same name and type the same time to live (RFC 2181, 5.2): the shortest.
-fn one_lifetime(all: &mut [Rr]) {
+fn unify_ttls(all: &mut [Rr]) {
     let mut shortest: BTreeMap<(String, u16), u32> = BTreeMap::new();
     for rr in all.iter() {
         let ttl = shortest.entry((rr.name.clone(), rr.data.number())).or_insert(rr.ttl);
@@ -202,7 +203,7 @@ fn on_bridges<'a>(
         let mac = instance.spec.mac(&device, nic.mac);
         let fits = |ip: &IpAddr| nets(network).any(|net| net.contains(ip) && net.addr() != *ip);
         let reported =
-            mac.and_then(|mac| seen.get(&mac)).into_iter().flatten().copied().filter(fits).take(SEEN_AT_MOST);
+            mac.and_then(|mac| seen.get(&mac)).into_iter().flatten().copied().filter(fits).take(MAX_OBSERVED_ADDRESSES);
         let assigned = state.addresses.get(&(instance.id, device)).and_then(|held| held.ipv4).map(IpAddr::V4);
         let mut all: Vec<IpAddr> = nic.addresses().chain(reported).collect();
         all.extend(assigned.filter(|ip| !all.contains(ip)));

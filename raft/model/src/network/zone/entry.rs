@@ -9,7 +9,7 @@ use crate::keys::InvalidKey;
 /// Default time to live of an entry, in seconds.
 pub const TTL: u32 = 300;
 /// Maximum time to live (RFC 2181, 8), in seconds.
-const LONGEST_TTL: u32 = i32::MAX as u32;
+const MAX_TTL: u32 = i32::MAX as u32;
 
 /// One value, as written by the user.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -81,14 +81,11 @@ impl Entry {
         if self.ttl == 0 { TTL } else { self.ttl }
     }
 
-    /// Parses the value.
-    ///
-    /// # Errors
-    /// Names the invalid field: `type`, `ttl` or `value`.
+    /// Parses the value. An error names the invalid field: `type`, `ttl` or `value`.
     pub fn data(&self) -> Result<Data, InvalidKey> {
         let bad = |key: &str, why: String| InvalidKey { key: key.into(), why };
-        if self.ttl > LONGEST_TTL {
-            return Err(bad("ttl", format!("{} is more than {LONGEST_TTL}", self.ttl)));
+        if self.ttl > MAX_TTL {
+            return Err(bad("ttl", format!("{} is more than {MAX_TTL}", self.ttl)));
         }
         match data(&self.kind.to_ascii_uppercase(), &self.value) {
             None => Err(bad("type", format!("{:?} is not one of {KINDS}", self.kind))),

@@ -2,7 +2,7 @@
 
 use std::ops::RangeInclusive;
 
-use super::{Check, Takes, seccomp, takes};
+use super::{Check, ValueFormat, seccomp, value_format};
 use crate::id_map::{HostIds, parse_host_ids, parse_id_ranges};
 use crate::mount::{MountFlag, parse_flags};
 
@@ -19,22 +19,22 @@ pub enum Format {
     MountFlags,
     /// `raw.seccomp`.
     Seccomp,
-    /// System calls, one a line, each perhaps with an action.
+    /// System calls, one per line, each with an optional action.
     Syscalls,
 }
 
-pub(in crate::keys) const HOST_IDS: Takes<Vec<HostIds>> =
-    takes(Check::Container(Format::HostIds), |_, text| parse_host_ids(text).ok());
-pub(in crate::keys) const ID_RANGES: Takes<Vec<RangeInclusive<u32>>> =
-    takes(Check::Container(Format::IdRanges), |_, text| parse_id_ranges(text).ok());
-pub(in crate::keys) const MODULES: Takes<Vec<String>> =
-    takes(Check::Container(Format::Modules), |_, text| modules(text).ok());
-pub(in crate::keys) const MOUNT_FLAGS: Takes<Vec<MountFlag>> =
-    takes(Check::Container(Format::MountFlags), |_, text| parse_flags(text).ok());
-pub(in crate::keys) const SECCOMP: Takes<String> =
-    takes(Check::Container(Format::Seccomp), |_, text| seccomp::profile(text).ok());
-pub(in crate::keys) const SYSCALLS: Takes<String> =
-    takes(Check::Container(Format::Syscalls), |_, text| seccomp::rules(text).ok());
+pub(in crate::keys) const HOST_IDS: ValueFormat<Vec<HostIds>> =
+    value_format(Check::Container(Format::HostIds), |_, text| parse_host_ids(text).ok());
+pub(in crate::keys) const ID_RANGES: ValueFormat<Vec<RangeInclusive<u32>>> =
+    value_format(Check::Container(Format::IdRanges), |_, text| parse_id_ranges(text).ok());
+pub(in crate::keys) const MODULES: ValueFormat<Vec<String>> =
+    value_format(Check::Container(Format::Modules), |_, text| modules(text).ok());
+pub(in crate::keys) const MOUNT_FLAGS: ValueFormat<Vec<MountFlag>> =
+    value_format(Check::Container(Format::MountFlags), |_, text| parse_flags(text).ok());
+pub(in crate::keys) const SECCOMP: ValueFormat<String> =
+    value_format(Check::Container(Format::Seccomp), |_, text| seccomp::profile(text).ok());
+pub(in crate::keys) const SYSCALLS: ValueFormat<String> =
+    value_format(Check::Container(Format::Syscalls), |_, text| seccomp::rules(text).ok());
 
 impl Format {
     pub(super) fn accepts(self, value: &str) -> Result<(), String> {

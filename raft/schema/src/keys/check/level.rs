@@ -6,16 +6,13 @@ use crate::level::LEVEL_9;
 use crate::schedule::Schedule;
 
 impl Check {
-    /// Checks whether all members of a cluster at this feature level can read a valid value, and accept it.
-    ///
-    /// # Errors
-    /// Gives the reason for the refusal.
+    /// Checks that all members of a cluster at this feature level can read and accept a syntactically valid value.
     pub(in crate::keys) fn is_known(self, value: &str, level: u32) -> Result<(), String> {
-        // Earlier releases accepted it, so it may be stored.
+        // Earlier releases accepted a zero span, so it is refused only from level 9.
         if self == Check::Span && level >= LEVEL_9 && parse_span(value) == Ok(Span::default()) {
             return Err(format!("{value:?} would delete each snapshot at once: unset the key to keep them"));
         }
-        // A leader of an earlier release takes no snapshots at all by a schedule that it cannot read.
+        // A leader of an earlier release takes no snapshots at all if it cannot parse the schedule.
         let is_new = matches!(self, Check::Schedule | Check::Times) && level < Schedule::since(value)
             || self == Check::Span && level < LEVEL_9 && value.contains('S');
         if is_new {

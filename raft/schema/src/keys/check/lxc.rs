@@ -1,5 +1,5 @@
-//! Lines of LXC's configuration file, for `raw.lxc`. A container with a key that LXC does not know never starts. Values
-//! are LXC's to check.
+//! Validation of `raw.lxc`, which has lines for LXC's configuration file. A container with a key that LXC does not know
+//! never starts. Only the keys are checked here; LXC checks the values.
 
 /// Keys after `lxc.`, from lxc.container.conf(5). The empty values of `hook` and `net` remove what was set before.
 const KEYS: &[&str] = &[

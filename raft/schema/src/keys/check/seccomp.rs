@@ -1,5 +1,5 @@
-//! Rules for system calls, and whole profiles of them, as LXC reads them (seccomp in lxc.container.conf(5)). A container
-//! with a profile that LXC cannot read never starts. LXC ignores indented lines: they are brought into its form.
+//! Seccomp rules and profiles in LXC's format (see lxc.container.conf(5)). A container with a profile that LXC cannot
+//! read never starts. LXC ignores indented lines, so the indentation is removed here.
 
 /// Architectures that a section can be for.
 const SECTIONS: &[&str] = &[
@@ -40,7 +40,7 @@ const OPERATORS: &[&str] = &[
     "&=",
 ];
 
-/// Checks a list of rules, one a line, and returns it in LXC's form.
+/// Checks a list of rules, one per line, and returns it in LXC's form.
 pub(super) fn rules(text: &str) -> Result<String, String> {
     lines(text, 1, check_rule)
 }

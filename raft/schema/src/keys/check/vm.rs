@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use super::{Check, Takes, takes, whole};
+use super::{Check, ValueFormat, from_text, value_format};
 use crate::hardware::{HardwareId, Nodes, PciAddress};
 
 /// Format of a value.
@@ -19,12 +19,13 @@ pub enum VmFormat {
     CpuFlags,
 }
 
-pub(in crate::keys) const CPU_FLAGS: Takes<BTreeMap<String, bool>> =
-    takes(Check::Vm(VmFormat::CpuFlags), |_, text| cpu_flags(text).ok());
-pub(in crate::keys) const CPU_MODEL: Takes<String> = takes(Check::Vm(VmFormat::CpuModel), whole);
-pub(in crate::keys) const HARDWARE_ID: Takes<HardwareId> = takes(Check::Vm(VmFormat::Id), whole);
-pub(in crate::keys) const NODES: Takes<Nodes> = takes(Check::Vm(VmFormat::Nodes), whole);
-pub(in crate::keys) const PCI_ADDRESS: Takes<PciAddress> = takes(Check::Vm(VmFormat::PciAddress), whole);
+pub(in crate::keys) const CPU_FLAGS: ValueFormat<BTreeMap<String, bool>> =
+    value_format(Check::Vm(VmFormat::CpuFlags), |_, text| cpu_flags(text).ok());
+pub(in crate::keys) const CPU_MODEL: ValueFormat<String> = value_format(Check::Vm(VmFormat::CpuModel), from_text);
+pub(in crate::keys) const HARDWARE_ID: ValueFormat<HardwareId> = value_format(Check::Vm(VmFormat::Id), from_text);
+pub(in crate::keys) const NODES: ValueFormat<Nodes> = value_format(Check::Vm(VmFormat::Nodes), from_text);
+pub(in crate::keys) const PCI_ADDRESS: ValueFormat<PciAddress> =
+    value_format(Check::Vm(VmFormat::PciAddress), from_text);
 
 impl VmFormat {
     pub(super) fn accepts(self, value: &str) -> Result<(), String> {

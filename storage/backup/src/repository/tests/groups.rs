@@ -35,7 +35,7 @@ async fn interrupt(step: usize, loses_reply: bool) {
         for found in guids(&repository, SERIES).await {
             let day = (0..3).find(|day| guid(*day) == found).unwrap();
             let to = NewVolume::custom(VolumeId(Uuid::new_v4()), Epoch(1), Content::Files, None);
-            repository.restore((volume(), found), (&bed.store, &to), true, &Progress::new()).await.unwrap();
+            repository.restore(volume(), found, &bed.store, &to, true, &Progress::new()).await.unwrap();
             let made = bed.store.volumes.open(to.id).await.unwrap().unwrap();
             assert!(delta::is_same(state(&bed.days[day]), state(made.volume())).await.unwrap(), "{calls} calls");
         }

@@ -8,9 +8,9 @@ use basalt_storage::{Error, ErrorKind};
 use tokio::time::Instant;
 
 /// How long a request is repeated outside of a transfer, from its start.
-const BRIEF: Duration = Duration::from_secs(2);
+const INTERACTIVE_RETRY_PERIOD: Duration = Duration::from_secs(2);
 /// How long a request of a transfer is repeated, from its first failure: enough for a store to restart.
-const LONG: Duration = Duration::from_secs(600);
+const TRANSFER_RETRY_PERIOD: Duration = Duration::from_secs(600);
 
 /// The retry policy of one open repository.
 #[derive(Debug, Default)]
@@ -37,7 +37,11 @@ impl Retry {
                 done => return done,
             };
             let failed = *first_failure.get_or_insert_with(Instant::now);
-            let deadline = if self.in_transfer.load(Ordering::Relaxed) { failed + LONG } else { started + BRIEF };
+            let deadline = if self.in_transfer.load(Ordering::Relaxed) {
+                failed + TRANSFER_RETRY_PERIOD
+            } else {
+                started + INTERACTIVE_RETRY_PERIOD
+            };
             if Instant::now() >= deadline {
                 // The transfer has failed. Its other requests and its clean-up must not wait as long again.
                 self.in_transfer.store(false, Ordering::Relaxed);

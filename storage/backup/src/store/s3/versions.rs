@@ -10,11 +10,11 @@ use http::Method;
 use instant_xml::FromXml;
 use rusty_s3::S3Action;
 
-use super::{BucketStore, PAGE, VALID, is_below};
+use super::{BucketStore, PAGE_SIZE, SIGNATURE_LIFETIME, is_below};
 
 const NAMESPACE: &str = "http://s3.amazonaws.com/doc/2006-03-01/";
 /// Number of objects that are removed at once.
-const AT_ONCE: usize = 16;
+const CONCURRENT_REMOVALS: usize = 16;
 /// The version of an object that was stored without versioning.
 const UNVERSIONED: &str = "null";
 
@@ -54,7 +54,7 @@ impl BucketStore {
             None => self.names(prefix, false).await?.into_iter().map(|key| (key, Vec::new())).collect(),
         };
         let removals = stream::iter(all).map(|(key, versions)| async move { self.erase(&key, &versions).await });
-        removals.buffer_unordered(AT_ONCE).try_collect().await
+        removals.buffer_unordered(CONCURRENT_REMOVALS).try_collect().await
     }
 
     async fn erase(&self, key: &str, versions: &[String]) -> Result<(), Error> {
@@ -76,13 +76,13 @@ impl BucketStore {
         if let Some(id) = version {
             delete.query_mut().insert("versionId", id);
         }
-        match self.call(Method::DELETE, || delete.sign(VALID).to_string(), None).await {
+        match self.call(Method::DELETE, || delete.sign(SIGNATURE_LIFETIME).to_string(), None).await {
             Ok(_) | Err(Error::NotFound { .. }) => Ok(()),
             Err(error) => Err(error),
         }
     }
 
-    /// `None` if the store does not list versions, or not for these credentials.
+    /// Lists the versions below a prefix. `None` if the store does not support that, or denies it to these credentials.
     async fn versions(&self, prefix: &str) -> Result<Option<Versions>, Error> {
         let mut all = Versions::new();
         let mut after = None::<(String, String)>;
@@ -92,12 +92,12 @@ impl BucketStore {
             let query = list.query_mut();
             query.insert("versions", "");
             query.insert("prefix", prefix);
-            query.insert("max-keys", PAGE.to_string());
+            query.insert("max-keys", PAGE_SIZE.to_string());
             if let Some((key, version)) = after {
                 query.insert("key-marker", key);
                 query.insert("version-id-marker", version);
             }
-            let text = match self.call(Method::GET, || list.sign(VALID).to_string(), None).await {
+            let text = match self.call(Method::GET, || list.sign(SIGNATURE_LIFETIME).to_string(), None).await {
                 Err(error) if error.kind() != ErrorKind::Host => return Ok(None),
                 text => text?,
             };

@@ -23,7 +23,7 @@ impl Directory {
     /// The format of a disk with this content, or why it is refused.
     fn open(&self, name: &str, content: &[u8]) -> Result<&'static str, String> {
         let path = self.write(name, content);
-        let image = Image::new(Stored::chosen(&path).unwrap());
+        let image = Image::new(SourceFile::chosen(&path).unwrap());
         image.map(|image| image.format).map_err(|error| error.root_cause().to_string())
     }
 }
@@ -109,8 +109,8 @@ fn a_disk_in_several_files_has_them_beside_it() {
 #[test]
 fn qemu_is_reported_what_to_open() {
     let path = PathBuf::from("/tmp/a \"b\",c.ova");
-    let whole = Image { format: "qcow2", file: Stored { path: path.clone(), part: None } };
-    let member = Image { format: "vmdk", file: Stored { path, part: Some((1024, 1000)) } };
+    let whole = Image { format: "qcow2", file: SourceFile { path: path.clone(), part: None } };
+    let member = Image { format: "vmdk", file: SourceFile { path, part: Some((1024, 1000)) } };
     let read = |image: &Image| -> serde_json::Value {
         serde_json::from_str(image.for_qemu().unwrap().strip_prefix("json:").unwrap()).unwrap()
     };

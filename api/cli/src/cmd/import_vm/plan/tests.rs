@@ -49,7 +49,7 @@ fn a_vm_becomes_an_instance_and_volumes() {
         ..ImportOptions::default()
     };
     let sizes = [40 << 30, (1 << 30) + 512];
-    let plan = Plan::new((&vm(), Firmware::Uefi, &sizes), wanted, &cluster(true), &mut warnings).unwrap();
+    let plan = Plan::new(&vm(), Firmware::Uefi, &sizes, wanted, &cluster(true), &mut warnings).unwrap();
     let shown = json!({
         "name": "Mail-News",
         "profiles": ["default"],
@@ -72,8 +72,8 @@ fn a_vm_becomes_an_instance_and_volumes() {
 fn the_firmware_decides_on_the_keys() {
     let config = |firmware, secure_boot, keys| {
         let vm = Vm { secure_boot, ..vm() };
-        let plan = Plan::new((&vm, firmware, &[1, 1]), ImportOptions::default(), &cluster(keys), &mut Vec::new());
-        plan.map(|plan| (plan.config.get(BIOS).cloned(), plan.config.get(SIGNED).cloned()))
+        let plan = Plan::new(&vm, firmware, &[1, 1], ImportOptions::default(), &cluster(keys), &mut Vec::new());
+        plan.map(|plan| (plan.config.get(CSM_KEY).cloned(), plan.config.get(SECURE_BOOT_KEY).cloned()))
     };
     let text = |text: &str| Some(text.to_owned());
     assert_eq!(config(Firmware::Uefi, true, false).unwrap(), (None, None));
@@ -97,7 +97,7 @@ fn disks_are_on_a_bus_that_their_system_knows() {
         let vm = Vm { is_windows, disks: vec![disk(own)], ..vm() };
         let mut warnings = Vec::new();
         let wanted = ImportOptions { bus: wanted, ..ImportOptions::default() };
-        let plan = Plan::new((&vm, Firmware::Uefi, &[1]), wanted, &cluster(keys), &mut warnings).unwrap();
+        let plan = Plan::new(&vm, Firmware::Uefi, &[1], wanted, &cluster(keys), &mut warnings).unwrap();
         (plan.devices["root"].get(BUS).cloned().unwrap_or_default(), warnings.len())
     };
     let is = |bus: &str, warnings| (bus.to_owned(), warnings);
@@ -113,14 +113,14 @@ fn disks_are_on_a_bus_that_their_system_knows() {
 fn windows_gets_hardware_that_it_has_drivers_for() {
     let plan = |disks: Vec<Disk>| {
         let vm = Vm { is_windows: true, disks, ..vm() };
-        Plan::new((&vm, Firmware::Uefi, &[1; 7]), ImportOptions::default(), &cluster(true), &mut Vec::new()).unwrap()
+        Plan::new(&vm, Firmware::Uefi, &[1; 7], ImportOptions::default(), &cluster(true), &mut Vec::new()).unwrap()
     };
     let many = plan(vec![disk(None); 7]);
     assert_eq!(many.devices["net0"][BUS], "e1000e");
     assert_eq!([4, 5].map(|volume| many.volumes[volume].bus.as_deref()), [Some("sata"), Some("nvme")]);
     assert_eq!(plan(vec![disk(Some(Bus::VirtioScsi))]).devices["net0"].get(BUS), None, "it has those of virtio");
     let old = Vm { is_windows: true, is_old_windows: true, ..vm() };
-    let old = Plan::new((&old, Firmware::Bios, &[1; 2]), ImportOptions::default(), &cluster(true), &mut Vec::new());
+    let old = Plan::new(&old, Firmware::Bios, &[1; 2], ImportOptions::default(), &cluster(true), &mut Vec::new());
     assert_eq!(old.unwrap().devices["net0"][BUS], "e1000");
 }
 
@@ -145,7 +145,7 @@ fn keys_are_carried_over_or_named() {
     let disks = vec![disk("a", None), disk("b", None), disk("c", Some(Bus::Sata))];
     let vm = Vm { disks, config: map(&[("boot.autostart", "true")]), has_tpm: true, ..vm() };
     let mut warnings = Vec::new();
-    let plan = Plan::new((&vm, Firmware::Uefi, &[1; 3]), ImportOptions::default(), &cluster, &mut warnings).unwrap();
+    let plan = Plan::new(&vm, Firmware::Uefi, &[1; 3], ImportOptions::default(), &cluster, &mut warnings).unwrap();
     let readonly = |device: &Map| device.contains_key("readonly");
     let disks = [plan.devices["root"].clone(), plan.volumes[0].disk("p"), plan.volumes[1].disk("p")];
     assert_eq!(disks.each_ref().map(readonly), [false, true, false]);

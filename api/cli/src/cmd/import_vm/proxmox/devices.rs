@@ -5,8 +5,8 @@ use basalt_types::Map;
 use super::super::vm::{Bus, Disk, Nic, Vm, mac};
 use super::options::{Options, times};
 
-/// Options of disks that say what holds here anyway.
-const USUAL_DISK: &[(&str, &str)] = &[
+/// Disk options that match the behavior of Basalt, and so need no translation.
+const DEFAULT_DISK_OPTIONS: &[(&str, &str)] = &[
     ("backup", "1"),
     ("cache", "none"),
     ("discard", "on"),
@@ -26,7 +26,7 @@ const MODELS: [(&str, &str); 6] = [
     ("e1000-82545em", "e1000"),
     ("e1000e", "e1000e"),
 ];
-/// What Proxmox calls a megabyte.
+/// A megabyte in Proxmox is a mebibyte.
 const MEGABYTE: u32 = 1 << 20;
 
 /// Reads a disk or a CD drive: `VOLUME,size=32G`.
@@ -47,7 +47,7 @@ pub(super) fn drive(vm: &mut Vm, key: &str, line: &str, bus: Option<Bus>) {
     let size = options.take("size").and_then(bytes);
     // The format is detected from the disk itself.
     let _ = options.take("format");
-    options.skip(USUAL_DISK);
+    options.skip(DEFAULT_DISK_OPTIONS);
     let mut keys = limits(&mut options);
     if options.is_on("ro") {
         keys.insert("readonly".to_owned(), "true".to_owned());
@@ -67,7 +67,7 @@ fn bytes(size: &str) -> Option<u64> {
     }
 }
 
-/// Takes the limits of a disk. Here, each direction has only one: in bytes or in requests.
+/// Converts the I/O limits of a disk. Basalt allows one limit per direction: bytes or requests per second.
 fn limits(options: &mut Options<'_>) -> Map {
     let mut take = |ending: &str| {
         let mut rate = |name: &str, unit| options.take_as(&format!("{name}{ending}"), |value| times(value, unit));
@@ -75,7 +75,7 @@ fn limits(options: &mut Options<'_>) -> Map {
         bytes.or_else(|| rate("iops", 1).map(|count| format!("{count}iops")))
     };
     let mut limits = vec![("limits.read", take("_rd")), ("limits.write", take("_wr"))];
-    // It would override the others.
+    // `limits.max` would override the read and write limits.
     if limits.iter().all(|(_, limit)| limit.is_none()) {
         limits.push(("limits.max", take("")));
     }
@@ -83,7 +83,7 @@ fn limits(options: &mut Options<'_>) -> Map {
 }
 
 /// Reads an interface: `MODEL=ADDRESS,bridge=BRIDGE`, or `model=MODEL,macaddr=ADDRESS,bridge=BRIDGE`.
-pub(super) fn nic(vm: &mut Vm, (key, line): (&str, &str)) {
+pub(super) fn nic(vm: &mut Vm, key: &str, line: &str) {
     let mut options = Options::parse(line, "model");
     let network = options.take("bridge").unwrap_or_default().to_owned();
     let (model, mac) = match options.take_any(|name, value| Some((name, mac(value)?))) {
@@ -95,7 +95,9 @@ pub(super) fn nic(vm: &mut Vm, (key, line): (&str, &str)) {
         return vm.add_disconnected(key, mac, network);
     }
     let bus = MODELS.into_iter().find(|(known, _)| Some(*known) == model).map(|(_, bus)| bus.to_owned());
-    if let Some(model) = model.filter(|_| bus.is_none()) {
+    if let Some(model) = model
+        && bus.is_none()
+    {
         vm.leave_out(format!("model {model} of {key}"));
     }
     if let Some(tag) = options.take("tag") {
@@ -104,7 +106,7 @@ pub(super) fn nic(vm: &mut Vm, (key, line): (&str, &str)) {
     if options.is_on("firewall") {
         vm.leave_out(format!("the firewall of {key}"));
     }
-    // The MTU of the bridge, and no limit.
+    // These values mean the MTU of the bridge, and no rate limit.
     options.skip(&[("mtu", "1"), ("rate", "0")]);
     let mtu = options.take_as("mtu", |mtu| mtu.parse::<u16>().ok().filter(|mtu| *mtu >= 576));
     let bits = |rate| times(rate, 8 * MEGABYTE).filter(|bits| (1_000..=100_000_000_000).contains(bits));

@@ -10,7 +10,7 @@ pub(super) struct File<'a> {
     pub(super) description: String,
     /// Of lines with the same key, the last one counts.
     pub(super) keys: Keys<'a>,
-    /// Other sections, and lines that say nothing.
+    /// Descriptions of the ignored sections and malformed lines.
     pub(super) left_out: Vec<String>,
 }
 
@@ -25,14 +25,14 @@ impl<'a> File<'a> {
         for (number, line) in (1..).zip(lines).filter(|(_, line)| !line.is_empty()) {
             if let Some(name) = line.strip_circumfix('[', ']') {
                 section = Some(name);
-                // Proxmox keeps its own records in those.
+                // Proxmox uses the pending and special sections internally. All others are snapshots.
                 if !is_pending(name) && !name.starts_with("special:") {
                     file.left_out.push(format!("snapshot {name}"));
                 }
                 continue;
             }
             match (section, line.strip_prefix('#'), pair(line)) {
-                // A backup adds these.
+                // Proxmox backups add these comments.
                 (None, Some(note), _) if note.starts_with("qmdump#") || note.starts_with("vzdump#") => {}
                 (None, Some(note), _) | (None, None, Some(("description", note))) => {
                     notes.push(basalt_types::unescaped(note));
@@ -60,7 +60,7 @@ fn pair(line: &str) -> Option<(&str, &str)> {
     Some((Some(key.trim()).filter(is_word)?, value.trim()))
 }
 
-/// Takes out the keys that are this word and a number, in the order of their numbers.
+/// Removes and returns the keys that consist of `word` and a number, in numeric order.
 pub(super) fn take_numbered<'a>(keys: &mut Keys<'a>, word: &str) -> Vec<(&'a str, &'a str)> {
     let number = |key: &str| key.strip_prefix(word)?.parse::<u32>().ok();
     let mut taken: Vec<_> =

@@ -1,13 +1,13 @@
-//! The options in one line, such as `local:vm-100-disk-0,size=32G,ro=1`. Whoever understands one takes it out.
+//! The options in one line, such as `local:vm-100-disk-0,size=32G,ro=1`. Each option is removed once it is translated.
 
 use super::super::vm::Vm;
 
-/// Options that nobody has taken yet, each with its value.
+/// The names and values of the options that are not translated yet.
 #[derive(Debug)]
 pub(super) struct Options<'a>(Vec<(&'a str, &'a str)>);
 
 impl<'a> Options<'a> {
-    /// The option whose name can be left out is called `main`.
+    /// Parses a line. A value without a name belongs to the option `main`.
     pub(super) fn parse(line: &'a str, main: &'a str) -> Self {
         let all = line.split(',').map(str::trim).filter(|option| !option.is_empty());
         Options(all.map(|option| option.split_once('=').unwrap_or((main, option))).collect())
@@ -34,19 +34,19 @@ impl<'a> Options<'a> {
         self.take_as(name, switch).unwrap_or(false)
     }
 
-    /// Takes the options that have these values.
-    pub(super) fn skip(&mut self, usual: &[(&str, &str)]) {
-        self.0.retain(|option| !usual.contains(option));
+    /// Removes the options that have exactly these names and values.
+    pub(super) fn skip(&mut self, defaults: &[(&str, &str)]) {
+        self.0.retain(|option| !defaults.contains(option));
     }
 
-    /// Lists the rest as left out of the line with this key.
+    /// Records the remaining options of the line `key` as omitted.
     pub(super) fn leave_out(self, vm: &mut Vm, key: &str) {
         for (name, value) in self.0 {
             vm.leave_out(format!("{name}={value} of {key}"));
         }
     }
 
-    /// Whether all were taken.
+    /// Whether no options remain.
     pub(super) fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
@@ -61,7 +61,7 @@ pub(super) fn switch(value: &str) -> Option<bool> {
     }
 }
 
-/// Reads a number, which may have a fraction, as a multiple of `unit`. `None` if that is less than one.
+/// Multiplies a decimal number by `unit`. Returns `None` if the rounded product is below one or implausibly large.
 pub(super) fn times(value: &str, unit: u32) -> Option<u64> {
     let product = (value.parse::<f64>().ok()? * f64::from(unit)).round();
     (1.0..1e15).contains(&product).then_some(product as u64)

@@ -1,12 +1,12 @@
-//! Lines that concern neither disks and interfaces nor a VM's size and system.
+//! Translates the lines other than those for disks, interfaces, CPU count, memory and operating system.
 
 use super::super::vm::{PROTECTED, Vm};
 use super::options::{Options, switch, times};
 
 /// Lines that are Proxmox's own bookkeeping. A copy of a VM should get a new `vmgenid`.
-const RECORDS: [&str; 4] = ["digest", "meta", "parent", "vmgenid"];
-/// Lines that say what holds here anyway.
-const USUAL: &[(&str, &str)] = &[
+const INTERNAL_KEYS: [&str; 4] = ["digest", "meta", "parent", "vmgenid"];
+/// Lines that match the behavior of Basalt, and so need no translation.
+const DEFAULT_SETTINGS: &[(&str, &str)] = &[
     ("acpi", "1"),
     ("agent", "0"),
     ("balloon", "0"),
@@ -21,8 +21,8 @@ const USUAL: &[(&str, &str)] = &[
     ("tablet", "1"),
     ("template", "0"),
 ];
-/// What is left out, by its keys without their numbers.
-const OTHERS: &[(&[&str], &str)] = &[
+/// Keys that are not imported, without their numeric suffix, and their descriptions for the warning.
+const OMITTED_KEYS: &[(&[&str], &str)] = &[
     (&["affinity"], "its pinning to CPUs of the host"),
     (&["agent"], "the QEMU guest agent"),
     (&["args"], "extra arguments for QEMU"),
@@ -55,15 +55,18 @@ const OTHERS: &[(&[&str], &str)] = &[
     (&["virtiofs"], "a shared directory"),
 ];
 /// The highest `boot.autostart.priority`. Proxmox starts low numbers first, and VMs without one last.
-const FIRST: u32 = 1_000_000;
+const MAX_PRIORITY: u32 = 1_000_000;
 
 /// Converts one line, or lists it as omitted.
 pub(super) fn read(vm: &mut Vm, key: &str, value: &str) {
-    if RECORDS.contains(&key) || USUAL.contains(&(key, value)) || translate_key(vm, key, value).is_some() {
+    if INTERNAL_KEYS.contains(&key)
+        || DEFAULT_SETTINGS.contains(&(key, value))
+        || translate_key(vm, key, value).is_some()
+    {
         return;
     }
     let word = key.trim_end_matches(|c: char| c.is_ascii_digit());
-    match OTHERS.iter().find(|(words, _)| words.contains(&word)) {
+    match OMITTED_KEYS.iter().find(|(words, _)| words.contains(&word)) {
         Some((_, what)) => vm.leave_out(format!("{what} ({key})")),
         None => vm.leave_out(format!("the line {key}")),
     }
@@ -81,7 +84,7 @@ fn translate_key(vm: &mut Vm, key: &str, value: &str) -> Option<()> {
         "cpulimit" => vm.set("limits.cpu.allowance", format!("{}ms/100ms", times(value, 100)?)),
         "tags" => vm.set("user.tags", value),
         "startup" => startup(vm, Options::parse(value, "order")),
-        "smbios1" => identity(vm, Options::parse(value, "uuid")),
+        "smbios1" => read_smbios(vm, Options::parse(value, "uuid")),
         "efidisk0" => {
             vm.secure_boot = Options::parse(value, "file").is_on("pre-enrolled-keys");
             vm.leave_out("the UEFI variables (efidisk0)");
@@ -102,10 +105,9 @@ fn translate_key(vm: &mut Vm, key: &str, value: &str) -> Option<()> {
 }
 
 fn startup(vm: &mut Vm, mut options: Options<'_>) {
-    let mut number =
-        |name, most| options.take_as(name, |text| text.parse::<u32>().ok().filter(|number| *number <= most));
+    let mut number = |name, max| options.take_as(name, |text| text.parse::<u32>().ok().filter(|number| *number <= max));
     for (key, value) in [
-        ("boot.autostart.priority", number("order", FIRST - 1).map(|order| FIRST - order)),
+        ("boot.autostart.priority", number("order", MAX_PRIORITY - 1).map(|order| MAX_PRIORITY - order)),
         ("boot.autostart.delay", number("up", 3600)),
         ("boot.host_shutdown_timeout", number("down", 86_400)),
     ] {
@@ -117,7 +119,7 @@ fn startup(vm: &mut Vm, mut options: Options<'_>) {
 }
 
 /// Licences and cloud-init identify a VM by its UUID.
-fn identity(vm: &mut Vm, mut options: Options<'_>) {
+fn read_smbios(vm: &mut Vm, mut options: Options<'_>) {
     let is_uuid = |text: &&str| {
         let lengths = text.split('-').map(str::len);
         lengths.eq([8, 4, 4, 4, 12]) && text.bytes().all(|byte| byte == b'-' || byte.is_ascii_hexdigit())

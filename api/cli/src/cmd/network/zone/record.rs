@@ -74,12 +74,12 @@ pub(crate) struct RecordName {
     record: String,
 }
 
-fn all(zone: &str) -> Path {
+fn records_path(zone: &str) -> Path {
     super::path(zone).segment("records")
 }
 
 fn path(zone: &str, record: &str) -> Path {
-    all(zone).segment(record)
+    records_path(zone).segment(record)
 }
 
 pub(super) async fn run(context: &Context, command: Command) -> Result<()> {
@@ -88,8 +88,8 @@ pub(super) async fn run(context: &Context, command: Command) -> Result<()> {
         Command::List { zone, output } => list(&client, &zone, output).await,
         Command::Show { zone, record } => object::show::<Record>(&client, path(&zone, &record)).await,
         Command::Create { zone, record, pairs, description } => {
-            let wanted = Record { name: record.clone(), ..resource::described(&pairs, description)? };
-            resource::create(&client, all(&zone), &wanted).await?;
+            let wanted = Record { name: record.clone(), ..resource::new_object(&pairs, description)? };
+            resource::create(&client, records_path(&zone), &wanted).await?;
             context.say(format!("Created record {record} of network zone {zone}"))
         }
         Command::Edit { zone, record } => {
@@ -120,7 +120,7 @@ fn remove(record: &mut Record, kind: &str, value: &str) -> Result<()> {
 }
 
 async fn list(client: &Client, zone: &str, output: Output) -> Result<()> {
-    let records: Vec<Record> = client.get(all(zone).with("recursion", "1")).await?;
+    let records: Vec<Record> = client.get(records_path(zone).with("recursion", "1")).await?;
     output.list(&records, || {
         let mut table = Table::new(["NAME", "DESCRIPTION", "ENTRIES"]);
         for record in &records {

@@ -33,7 +33,7 @@ pub(crate) struct Detach {
 
 impl Attach {
     /// Name and path of the new device. A single word that begins with a slash is the path.
-    fn place(&self) -> (String, Option<&str>) {
+    fn name_and_path(&self) -> (String, Option<&str>) {
         match (self.device.as_deref(), self.path.as_deref()) {
             (Some(path), None) if path.starts_with('/') => (device_name(&self.volume), Some(path)),
             (device, path) => (device.map_or_else(|| device_name(&self.volume), str::to_owned), path),
@@ -43,15 +43,15 @@ impl Attach {
 
 /// Makes the name of a device from that of a volume, which may have spaces and letters of any script.
 fn device_name(volume: &str) -> String {
-    const LONGEST: usize = 63;
+    const MAX_NAME_LENGTH: usize = 63;
     let words = volume.split(|c: char| !c.is_ascii_alphanumeric() && !"-_.".contains(c));
     let mut name = words.filter(|word| !word.is_empty()).collect::<Vec<_>>().join("-");
-    name.truncate(LONGEST);
+    name.truncate(MAX_NAME_LENGTH);
     if name.is_empty() { "volume".to_owned() } else { name }
 }
 
 pub(super) async fn attach(client: &Client, wanted: Attach, owner: Owner) -> Result<()> {
-    let (name, path) = wanted.place();
+    let (name, path) = wanted.name_and_path();
     let keys: [(&str, &str); 3] = [("type", "disk"), ("pool", &wanted.pool), ("source", &wanted.volume)];
     let keys = keys.into_iter().chain(path.map(|path| ("path", path)));
     let disk: Map = keys.map(|(key, value)| (key.to_owned(), value.to_owned())).collect();
@@ -76,11 +76,11 @@ pub(super) async fn detach(client: &Client, wanted: Detach, owner: Owner) -> Res
 
 fn find(devices: &Devices, wanted: &Detach) -> Result<String> {
     let Detach { pool, volume, owner, device } = wanted;
-    // A device may have only a directory of the volume.
-    let has_it = |source: &String| source.split('/').next() == Some(volume.as_str());
+    // The source of a device may be a subdirectory: `VOLUME/PATH`.
+    let is_in_volume = |source: &String| source.split('/').next() == Some(volume.as_str());
     let all = devices.iter().filter(|(name, keys)| {
         keys.get("pool") == Some(pool)
-            && keys.get("source").is_some_and(has_it)
+            && keys.get("source").is_some_and(is_in_volume)
             && device.as_ref().is_none_or(|device| device == *name)
     });
     let found: Vec<&String> = all.map(|(name, _)| name).collect();
@@ -101,7 +101,7 @@ mod tests {
             let device = device.map(str::to_owned);
             let path = path.map(str::to_owned);
             let wanted = Attach { pool: "p".into(), volume: "data".into(), owner: "c1".into(), device, path };
-            let (name, path) = wanted.place();
+            let (name, path) = wanted.name_and_path();
             (name, path.map(str::to_owned))
         };
         let is = |name: &str, path: Option<&str>| (name.to_owned(), path.map(str::to_owned));

@@ -11,24 +11,30 @@ use crate::cmd::remote_copy;
 use crate::context::Context;
 use crate::target::split;
 
-/// Keys that another server keeps for itself begin with this.
+/// Prefix of the keys that hold server-internal state, which are not copied.
 const VOLATILE: &str = "volatile.";
 
-/// Whether the pools are in different clusters.
-pub(super) fn is_wanted(source: &Place, to: &Place) -> bool {
+/// Whether either pool has a remote prefix, which makes this a copy or move between clusters.
+pub(super) fn crosses_clusters(source: &Place, to: &Place) -> bool {
     split(&source.pool).or_else(|| split(&to.pool)).is_some()
 }
 
-pub(super) async fn copy(context: &Context, source: Place, to: Place, members: &Members, how: Source) -> Result<()> {
-    let (from, pool) = remote_copy::place(context, &source.pool)?;
+pub(super) async fn copy(
+    context: &Context,
+    source: Place,
+    to: Place,
+    members: &Members,
+    options: Source,
+) -> Result<()> {
+    let (from, pool) = remote_copy::resolve_remote(context, &source.pool)?;
     let (name, snapshot) = source.name.split_once('/').map_or((&*source.name, None), |(name, s)| (name, Some(s)));
     let path = Path::volumes(pool).segment(name).with_some("target", members.target.as_deref());
-    Box::pin(send(context, &from, path, snapshot, &to, members, how)).await?;
+    Box::pin(send(context, &from, path, snapshot, &to, members, options)).await?;
     context.say(format!("Copied {} to {}", shown(&source), shown(&to)))
 }
 
-pub(super) async fn relocate(context: &Context, (source, to): (Place, Place), members: &Members) -> Result<()> {
-    let (from, pool) = remote_copy::place(context, &source.pool)?;
+pub(super) async fn relocate(context: &Context, source: Place, to: Place, members: &Members) -> Result<()> {
+    let (from, pool) = remote_copy::resolve_remote(context, &source.pool)?;
     let path = Path::volumes(pool).segment(&source.name).with_some("target", members.target.as_deref());
     let volume: Volume = from.get(path.clone()).await?;
     if let Some(user) = volume.used_by.first() {
@@ -56,7 +62,7 @@ pub(super) async fn relocate(context: &Context, (source, to): (Place, Place), me
 
 /// Returns the client for the new volume, and its pool.
 fn target<'a>(context: &Context, to: &'a Place, members: &Members) -> Result<(Client, &'a str)> {
-    let (there, pool) = remote_copy::place(context, &to.pool)?;
+    let (there, pool) = remote_copy::resolve_remote(context, &to.pool)?;
     let there = there.at(members.destination_target.as_deref());
     match &members.target_project {
         Some(project) => Ok((there.in_project(Some(project)), pool)),
@@ -64,7 +70,7 @@ fn target<'a>(context: &Context, to: &'a Place, members: &Members) -> Result<(Cl
     }
 }
 
-/// A volume as the user names it: the pool has the remote.
+/// Formats a volume as the user named it. The remote prefix is part of the pool.
 fn shown(place: &Place) -> String {
     format!("{}/{}", place.pool, place.name)
 }
@@ -77,13 +83,13 @@ async fn send(
     snapshot: Option<&str>,
     to: &Place,
     members: &Members,
-    how: Source,
+    options: Source,
 ) -> Result<()> {
     let volume: Volume = from.get(path.clone()).await?;
     let (there, pool) = target(context, to, members)?;
     let mut config = volume.config;
     config.retain(|key, _| !key.starts_with(VOLATILE));
-    let volume_only = how.volume_only;
+    let volume_only = options.volume_only;
     let name = to.name.clone();
     let pool = pool.to_owned();
     let post = Post {
@@ -92,9 +98,9 @@ async fn send(
         content_type: volume.content_type,
         description: volume.description,
         config,
-        source: Source { kind: "migration".to_owned(), name: volume.name.clone(), ..how },
+        source: Source { kind: "migration".to_owned(), name: volume.name.clone(), ..options },
     };
-    let doing = format!("Copying {}", volume.name);
+    let activity = format!("Copying {}", volume.name);
     let send = async |target: Option<Target>| match snapshot {
         None => {
             let change = Change {
@@ -115,9 +121,10 @@ async fn send(
     let receive = async |mode: &'static str, other: Target| -> basalt_client::Result<Operation> {
         let mut post = post.clone();
         post.source.mode = mode.to_owned();
-        (post.source.operation, post.source.certificate) = (other.operation, other.certificate);
+        post.source.operation = other.operation;
+        post.source.certificate = other.certificate;
         post.source.secrets = other.secrets;
         there.start(Method::POST, Path::volumes(&pool), Some(&post)).await
     };
-    Box::pin(remote_copy::copy(context, from, &there, members.mode, &doing, send, receive)).await
+    Box::pin(remote_copy::copy(context, from, &there, members.mode, &activity, send, receive)).await
 }

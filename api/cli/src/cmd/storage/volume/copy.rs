@@ -41,25 +41,25 @@ pub(crate) struct Move {
 
 pub(super) async fn copy(context: &Context, client: &Client, args: Copy) -> Result<()> {
     let Copy { source, to, members, volume_only, refresh, refresh_exclude_older } = args;
-    let how = Source { volume_only, refresh, refresh_exclude_older, ..Source::default() };
-    if between::is_wanted(&source, &to) {
-        return Box::pin(between::copy(context, source, to, &members, how)).await;
+    let options = Source { volume_only, refresh, refresh_exclude_older, ..Source::default() };
+    if between::crosses_clusters(&source, &to) {
+        return Box::pin(between::copy(context, source, to, &members, options)).await;
     }
     let done = format!("Copied {source} to {to}{}", members.suffix());
-    start(context, client, source, to, &members, how).await?;
+    start(context, client, source, to, &members, options).await?;
     context.say(done)
 }
 
-/// Copies a volume and waits for the end.
+/// Copies a volume within the cluster, and waits for the operation.
 async fn start(
     context: &Context,
     client: &Client,
     source: Place,
     to: Place,
     members: &Members,
-    how: Source,
+    options: Source,
 ) -> Result<()> {
-    let doing = format!("Copying {}", source.name);
+    let activity = format!("Copying {}", source.name);
     let wanted = Post {
         name: to.name,
         source: Source {
@@ -68,7 +68,7 @@ async fn start(
             pool: source.pool,
             project: client.project().to_owned(),
             location: members.target.clone().unwrap_or_default(),
-            ..how
+            ..options
         },
         ..Post::default()
     };
@@ -77,15 +77,15 @@ async fn start(
         there = there.in_project(Some(project));
     }
     let operation = there.start(Method::POST, Path::volumes(&to.pool), Some(&wanted)).await?;
-    context.follow(&there, &operation, &doing).await.map(drop)
+    context.follow(&there, &operation, &activity).await.map(drop)
 }
 
 pub(super) async fn relocate(context: &Context, client: &Client, args: Move) -> Result<()> {
     let Move { source, to, members } = args;
-    if between::is_wanted(&source, &to) {
-        return Box::pin(between::relocate(context, (source, to), &members)).await;
+    if between::crosses_clusters(&source, &to) {
+        return Box::pin(between::relocate(context, source, to, &members)).await;
     }
-    let doing = format!("Moving {}", source.name);
+    let activity = format!("Moving {}", source.name);
     let done = format!("Moved {source} to {to}{}", members.suffix());
     let path = Path::volumes(&source.pool).segment(&source.name);
     let Members { target, destination_target, target_project, .. } = members;
@@ -98,16 +98,17 @@ pub(super) async fn relocate(context: &Context, client: &Client, args: Move) -> 
                 Some(member) => member,
                 None => client.get::<Volume>(path.clone()).await?.location,
             };
-            // A shared volume has none, and without one, the request would send it to another server.
+            // A shared volume has no location. An empty location would request a migration to another server.
             let location = if location.is_empty() { "none".to_owned() } else { location };
-            (wanted.migration, wanted.source) = (true, Some(Source { location, ..Source::default() }));
+            wanted.migration = true;
+            wanted.source = Some(Source { location, ..Source::default() });
             Some(destination)
         }
     };
     let path = path.with_some("target", target.as_deref());
     match client.submit(Method::POST, path, Some(&wanted), None).await? {
         Submitted::Done => {}
-        Submitted::Started(operation) => drop(context.follow(client, &operation, &doing).await?),
+        Submitted::Started(operation) => drop(context.follow(client, &operation, &activity).await?),
     }
     context.say(done)
 }

@@ -63,7 +63,7 @@ enum Format {
 
 pub(super) async fn create(context: &Context, client: &Client, args: Create) -> Result<()> {
     let pairs = pairs::map(&args.pairs)?;
-    let given: Post = edit::described(&Volume::default())?;
+    let given: Post = edit::read_optional_object(&Volume::default())?;
     let content_type = match args.content {
         Some(Content::Filesystem) => "filesystem".to_owned(),
         Some(Content::Block) => "block".to_owned(),
@@ -87,13 +87,13 @@ pub(super) async fn import(context: &Context, client: &Client, args: Import) -> 
     let client = client.at(target.as_deref());
     let is_iso = from.extension().is_some_and(|ending| ending.eq_ignore_ascii_case("iso"));
     if format.unwrap_or(if is_iso { Format::Iso } else { Format::Backup }) == Format::Backup {
-        let name = upload(context, &client, Path::volumes(&pool), &from, (new_name.as_deref(), None)).await?;
+        let name = upload(context, &client, Path::volumes(&pool), &from, new_name.as_deref(), None).await?;
         return context.say(format!("Created storage volume {name}"));
     }
     let own = || from.file_stem().and_then(|name| name.to_str()).map(str::to_owned);
     let name = new_name.or_else(own).context("cannot derive a volume name from the file name: specify one")?;
-    let (bar, feed) = progress::transfer("Sending");
-    let started = Box::pin(client.upload_iso(&pool, &name, &from, feed)).await;
+    let (bar, on_progress) = progress::transfer("Sending");
+    let started = Box::pin(client.upload_iso(&pool, &name, &from, on_progress)).await;
     bar.finish_and_clear();
     context.follow(&client, &started?, &format!("Creating {name}")).await?;
     context.say(format!("Created storage volume {name}"))

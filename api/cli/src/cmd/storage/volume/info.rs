@@ -6,10 +6,10 @@ use anyhow::{Result, bail};
 use basalt_client::Client;
 use basalt_types::volume::{Snapshot, State, Usage, Volume};
 
-use super::Chosen;
+use super::VolumeArgs;
 use crate::output;
 
-pub(super) async fn info(client: &Client, chosen: &Chosen) -> Result<()> {
+pub(super) async fn info(client: &Client, chosen: &VolumeArgs) -> Result<()> {
     if chosen.is_snapshot() {
         bail!("this is a snapshot: see `basalt storage volume show`");
     }

@@ -11,7 +11,7 @@ use crate::output::{self, Output};
 use crate::table::{Column, Table, chosen};
 
 /// The location of volumes when there is a single member.
-const NOWHERE: &str = "none";
+const NO_LOCATION: &str = "none";
 
 #[derive(Debug, Args)]
 pub(crate) struct List {
@@ -58,9 +58,10 @@ fn is_snapshot(volume: &Volume) -> bool {
 pub(super) async fn list(client: &Client, args: &List) -> Result<()> {
     let mut volumes = client.volumes(&args.pool, args.all_projects).await?;
     volumes.retain(|volume| args.filters.iter().all(|filter| matches(volume, filter)));
-    let located = volumes.iter().any(|volume| !volume.location.is_empty() && volume.location != NOWHERE);
-    let usual = format!("{}tndcu{}", if args.all_projects { "e" } else { "" }, if located { "L" } else { "" });
-    let columns = chosen(COLUMNS, args.columns.as_deref().unwrap_or(&usual), "storage volume list")?;
+    let has_locations = volumes.iter().any(|volume| !volume.location.is_empty() && volume.location != NO_LOCATION);
+    let default_columns =
+        format!("{}tndcu{}", if args.all_projects { "e" } else { "" }, if has_locations { "L" } else { "" });
+    let columns = chosen(COLUMNS, args.columns.as_deref().unwrap_or(&default_columns), "storage volume list")?;
     let with_usage = columns.iter().any(|(letter, ..)| *letter == 'U');
     let mut rows = Vec::new();
     for volume in volumes {

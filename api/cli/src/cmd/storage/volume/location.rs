@@ -9,9 +9,9 @@ use std::str::FromStr;
 /// `POOL/VOLUME`, and for the source of a copy also `POOL/VOLUME/SNAPSHOT`.
 #[derive(Debug, Clone)]
 pub(crate) struct Place {
-    /// With the remote, if the other place is in another cluster.
+    /// Includes the `REMOTE:` prefix in a copy or move between clusters.
     pub(super) pool: String,
-    /// With the snapshot.
+    /// `VOLUME` or `VOLUME/SNAPSHOT`.
     pub(super) name: String,
 }
 
@@ -51,7 +51,7 @@ pub(super) struct Members {
 }
 
 impl Members {
-    /// Says on which member the result is, if that was asked for.
+    /// Returns ` on MEMBER` for the success message, if the user has chosen a target member.
     pub(super) fn suffix(&self) -> String {
         self.destination_target.as_ref().map(|member| format!(" on {member}")).unwrap_or_default()
     }

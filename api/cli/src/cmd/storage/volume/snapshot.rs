@@ -8,7 +8,7 @@ use basalt_types::volume::{Snapshot, SnapshotChange, SnapshotPost, SnapshotPut};
 use clap::Subcommand;
 use serde::{Deserialize, Serialize};
 
-use super::{Chosen, Custom};
+use super::{Custom, VolumeArgs};
 use crate::cmd::object;
 use crate::context::Context;
 use crate::output::{self, Output};
@@ -47,7 +47,7 @@ pub(crate) enum Command {
         output: Output,
     },
     /// Print a snapshot (VOLUME/SNAPSHOT) as YAML
-    Show(Chosen),
+    Show(VolumeArgs),
     /// Rename a snapshot
     Rename {
         #[command(flatten)]
@@ -72,14 +72,14 @@ pub(crate) enum Command {
 }
 
 const COLUMNS: &[Column<Snapshot>] = &[
-    ('n', "NAME", |s| own_name(&s.name).to_owned()),
+    ('n', "NAME", |s| short_name(&s.name).to_owned()),
     ('T', "TAKEN AT", |s| output::time(&s.created_at)),
     ('E', "EXPIRES AT", |s| s.expires_at.as_deref().map_or_else(String::new, output::time)),
     ('d', "DESCRIPTION", |s| s.description.clone()),
 ];
 
-/// The name without that of the volume.
-fn own_name(name: &str) -> &str {
+/// Removes the `VOLUME/` prefix from the name of a snapshot.
+fn short_name(name: &str) -> &str {
     name.rsplit('/').next().unwrap_or_default()
 }
 
@@ -92,7 +92,7 @@ impl Custom {
 pub(super) async fn run(context: &Context, client: &Client, command: Command) -> Result<()> {
     match command {
         Command::Create { of, name, description, expires, no_expiry, reuse } => {
-            if let Some(old) = name.as_deref().filter(|_| reuse) {
+            if reuse && let Some(old) = name.as_deref() {
                 match delete(context, client, &of, old).await {
                     Err(error) if is_not_found(&error) => {}
                     ended => ended?,
@@ -101,8 +101,8 @@ pub(super) async fn run(context: &Context, client: &Client, command: Command) ->
             let expires_at = if no_expiry { Some(ZERO_TIME.to_owned()) } else { expires };
             let wanted = SnapshotPost { name: name.unwrap_or_default(), description, expires_at };
             let operation = client.start(Method::POST, of.snapshots(), Some(&wanted)).await?;
-            let doing = format!("Creating a snapshot of {}", of.volume);
-            let ended = context.follow(client, &operation, &doing).await?;
+            let activity = format!("Creating a snapshot of {}", of.volume);
+            let ended = context.follow(client, &operation, &activity).await?;
             context.say(format!("Created snapshot {}", name_of(&ended)?))
         }
         Command::List { of, columns, output } => {
@@ -139,13 +139,13 @@ struct Editable {
 
 /// Lets the user edit the description and the expiry of a snapshot.
 pub(super) async fn edit(client: &Client, path: Path, editor: Option<&str>) -> Result<()> {
-    let now = client.get_tagged::<Snapshot>(path.clone()).await?;
-    let shown = serde_json::to_value(&now.value)?;
-    let Snapshot { description, expires_at, .. } = now.value;
+    let current = client.get_tagged::<Snapshot>(path.clone()).await?;
+    let shown = serde_json::to_value(&current.value)?;
+    let Snapshot { description, expires_at, .. } = current.value;
     let editable = Editable { description, expires_at: expires_at.unwrap_or_default() };
     let wanted = crate::edit::edit(&editable, &shown, editor)?;
     let put = SnapshotPut { description: Some(wanted.description), expires_at: Some(wanted.expires_at) };
-    Ok(client.replace(path, &put, now.etag.as_deref()).await?)
+    Ok(client.replace(path, &put, current.etag.as_deref()).await?)
 }
 
 async fn delete(context: &Context, client: &Client, of: &Custom, name: &str) -> Result<()> {
@@ -161,5 +161,5 @@ fn is_not_found(error: &anyhow::Error) -> bool {
 fn name_of(ended: &Operation) -> Result<&str> {
     let urls = ended.resources.as_ref().and_then(|resources| resources.get("storage_volume_snapshots"));
     let path = urls.and_then(|urls| urls.first()?.split('?').next());
-    path.map(own_name).context("the server did not return the name of the snapshot: list the snapshots")
+    path.map(short_name).context("the server did not return the name of the snapshot: list the snapshots")
 }

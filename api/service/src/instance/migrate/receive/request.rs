@@ -1,5 +1,6 @@
-//! Records for what another server sends. Clients copy the configuration into the request, so it is handled like that
-//! of a backup file: what this cluster does not have is set aside, or makes it refuse a move.
+//! Builds the records of an instance that another server sends. Clients copy the configuration into the request, so it
+//! is handled like that of a backup file: settings that this cluster cannot apply are set aside, or cause a move to be
+//! refused.
 
 use async_trait::async_trait;
 use basalt_model::command::InstanceCommand;
@@ -12,7 +13,7 @@ use basalt_port::migration::{Incoming, Offered, PayloadKind};
 use basalt_types::backup_file::{Config, Index};
 use basalt_types::instance as wire;
 
-use crate::backup::reported;
+use crate::backup::omission_warnings;
 use crate::call::Call;
 use crate::error::Error;
 use crate::instance::import::Purpose;
@@ -26,7 +27,7 @@ use crate::migration::{compare_snapshots, is_same};
 use crate::operation::{Handle, New};
 use crate::{instance_resource, spec, wait};
 
-/// What a request asks for.
+/// A parsed request to receive an instance.
 pub(crate) struct ReceiveRequest {
     /// The earlier copy that is brought up to date.
     old: Option<Instance>,
@@ -37,7 +38,7 @@ pub(crate) struct ReceiveRequest {
     /// The checksum of the configuration in a request for a refresh, which also creates a copy that is missing.
     checksum: Option<String>,
     start: bool,
-    /// Without snapshots.
+    /// Whether to omit the snapshots.
     alone: bool,
     exclude_older: bool,
 }
@@ -45,7 +46,7 @@ pub(crate) struct ReceiveRequest {
 /// An instance that waits for its content.
 pub(crate) struct Record {
     id: InstanceId,
-    /// Number of the refresh, if that is what it is, and the spec that the instance gets after it.
+    /// For a refresh: its request number, and the spec that the instance gets afterwards.
     refresh: Option<(u64, Spec)>,
 }
 
@@ -114,9 +115,9 @@ impl ReceiveRequest {
         })
     }
 
-    fn at_rest(&self, call: &Call, command: &Command) -> Result<(), Error> {
+    fn check_stopped(&self, call: &Call, command: &Command) -> Result<(), Error> {
         match &self.old {
-            Some(old) => stopped::check(call, old, command, refresh::RUNS),
+            Some(old) => stopped::check(call, old, command, refresh::RUNNING_ERROR),
             None => Ok(()),
         }
     }
@@ -126,7 +127,8 @@ impl ReceiveRequest {
         &self,
         call: &Call,
         known: Config,
-        (chosen, obsolete): (Vec<Offered>, Vec<SnapshotId>),
+        chosen: &[Offered],
+        obsolete: Vec<SnapshotId>,
     ) -> Result<(Command, Begun<Record>), Error> {
         let mut container = self.config.clone();
         if let Some(source) = known.container {
@@ -142,7 +144,7 @@ impl ReceiveRequest {
             ..Index::default()
         };
         let (mut instance, mut snapshots, left_out) = import::record(call, &self.place, &index)?;
-        for (snapshot, offered) in snapshots.iter_mut().zip(&chosen) {
+        for (snapshot, offered) in snapshots.iter_mut().zip(chosen) {
             // A later refresh compares the times.
             if !same(offered, snapshot) {
                 snapshot.created_at = offered.created_at;
@@ -154,7 +156,7 @@ impl ReceiveRequest {
         let mut warnings;
         let (id, refresh, command) = match old {
             Some(old) => {
-                delete::may_be_replaced(call, old)?;
+                delete::check_replaceable(call, old)?;
                 let id = old.id;
                 let request = old.run.request + 1;
                 for snapshot in &mut snapshots {
@@ -167,7 +169,7 @@ impl ReceiveRequest {
                 address::keep_own(&mut instance.spec.devices, &self.config.devices, &old.spec.devices);
                 let mut wanted = refresh_config::wanted(&call.view, old, instance.spec);
                 wanted.config.extend(checksum);
-                warnings = reported(left_out);
+                warnings = omission_warnings(left_out);
                 let shares = self.place.share_disks;
                 warnings.extend(shared_volumes::keep_own(
                     &call.view,
@@ -176,12 +178,12 @@ impl ReceiveRequest {
                     SourceLocation::OtherServer,
                     |_| shares,
                 ));
-                warnings.extend(refresh_config::lost(old, &wanted));
+                warnings.extend(refresh_config::lost_settings_warning(old, &wanted));
                 (id, Some((request, wanted)), InstanceCommand::Receive { id, request, snapshots, obsolete })
             }
             None => {
                 instance.spec.config.extend(checksum);
-                warnings = import::fit(&call.view, &self.place, &mut instance, &mut snapshots, left_out)?;
+                warnings = import::adapt_to_cluster(&call.view, &self.place, &mut instance, &mut snapshots, left_out)?;
                 let intent = if self.start { Intent::Running } else { Intent::Stopped };
                 let instance = Instance { run: Run { intent, ..Run::stopped() }, ..instance };
                 (instance.id, None, InstanceCommand::Import { instance: Box::new(instance), snapshots })
@@ -210,8 +212,8 @@ impl receive::ReceiveRequest for ReceiveRequest {
     }
 
     fn check(&self, call: &Call) -> Result<(), Error> {
-        let (command, _) = self.command(call, Config::default(), Default::default())?;
-        self.at_rest(call, &command)?;
+        let (command, _) = self.command(call, Config::default(), &[], Vec::new())?;
+        self.check_stopped(call, &command)?;
         Ok(ClusterState::clone(&call.view).apply(&command)?)
     }
 
@@ -233,8 +235,8 @@ impl receive::ReceiveRequest for ReceiveRequest {
         if self.place.purpose == Purpose::Move {
             incoming.mark_as_move();
         }
-        let (command, begun) = self.command(call, found, (chosen, obsolete))?;
-        self.at_rest(call, &command)?;
+        let (command, begun) = self.command(call, found, &chosen, obsolete)?;
+        self.check_stopped(call, &command)?;
         if let Some(((_, wanted), old)) = begun.record.refresh.as_ref().zip(call.view.instances.get(&begun.record.id)) {
             // A refresh that is refused must not change the size.
             ClusterState::clone(&call.view).apply(&command)?;
@@ -260,7 +262,7 @@ impl receive::ReceiveRequest for ReceiveRequest {
             }
         };
         if let Some(instance) = call.latest().instances.get(&id) {
-            call.happened_to(event, instance);
+            call.publish_instance_event(event, instance);
         }
         Ok(())
     }

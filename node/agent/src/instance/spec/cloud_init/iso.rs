@@ -11,16 +11,16 @@ const PATHS: usize = 18;
 const DIRECTORY: usize = 20;
 const FILES: usize = 21;
 
-/// The directory's own names for itself and for the one above it, which is the same here.
-const ITSELF: [&[u8]; 2] = [&[0], &[1]];
-/// No date, in the format of the volume.
+/// Identifiers of `.` and `..`, which both refer to the root directory here.
+const DOT_ENTRIES: [&[u8]; 2] = [&[0], &[1]];
+/// The "not specified" date of a volume descriptor.
 const NO_DATE: [u8; 17] = *b"0000000000000000\0";
 
 /// Returns an image with these files, which must be sorted by name and fit into one sector's list.
 pub(super) fn image(label: &str, files: &[(&str, String)]) -> Vec<u8> {
     let mut directory = Vec::new();
     let mut content = Vec::new();
-    for name in ITSELF {
+    for name in DOT_ENTRIES {
         directory.extend(entry(name, DIRECTORY, SECTOR, true));
     }
     for (name, text) in files {
@@ -41,7 +41,7 @@ pub(super) fn image(label: &str, files: &[(&str, String)]) -> Vec<u8> {
     image
 }
 
-/// Describes the volume.
+/// Returns the primary volume descriptor.
 fn volume(label: &str, sectors: usize) -> Vec<u8> {
     let text = |text: &str, length: usize| format!("{text:length$}").into_bytes();
     let parts = [
@@ -49,17 +49,17 @@ fn volume(label: &str, sectors: usize) -> Vec<u8> {
         text("", 32),
         text(label, 32),
         vec![0; 8],
-        both(sectors).to_vec(),
+        both_endian_u32(sectors).to_vec(),
         vec![0; 32],
         // One volume, the first of its set, and the size of a sector.
-        [both_short(1), both_short(1), both_short(SECTOR as u16)].concat(),
-        both(10).to_vec(),
+        [both_endian_u16(1), both_endian_u16(1), both_endian_u16(SECTOR as u16)].concat(),
+        both_endian_u32(10).to_vec(),
         to_u32(PATHS).to_le_bytes().to_vec(),
         vec![0; 4],
         to_u32(PATHS + 1).to_be_bytes().to_vec(),
         vec![0; 4],
-        entry(ITSELF[0], DIRECTORY, SECTOR, true),
-        // Names of people and files.
+        entry(DOT_ENTRIES[0], DIRECTORY, SECTOR, true),
+        // Empty identifiers: volume set, publisher, preparer, application, and three files.
         text("", 4 * 128 + 3 * 37),
         NO_DATE.repeat(4),
         vec![1],
@@ -67,18 +67,18 @@ fn volume(label: &str, sectors: usize) -> Vec<u8> {
     parts.concat()
 }
 
-/// Describes a file or the directory.
+/// Returns a directory record.
 fn entry(name: &[u8], sector: usize, length: usize, is_directory: bool) -> Vec<u8> {
     let padding = usize::from(name.len().is_multiple_of(2));
     let size = 33 + name.len() + padding;
     let parts = [
         &[size as u8, 0][..],
-        &both(sector),
-        &both(length),
+        &both_endian_u32(sector),
+        &both_endian_u32(length),
         // No date.
         &[0; 7],
         &[if is_directory { 2 } else { 0 }, 0, 0],
-        &both_short(1),
+        &both_endian_u16(1),
         &[name.len() as u8],
         name,
         &[0][..padding],
@@ -87,14 +87,14 @@ fn entry(name: &[u8], sector: usize, length: usize, is_directory: bool) -> Vec<u
 }
 
 /// Returns a number in both byte orders.
-fn both(number: usize) -> [u8; 8] {
+fn both_endian_u32(number: usize) -> [u8; 8] {
     let mut bytes = [0; 8];
     bytes[..4].copy_from_slice(&to_u32(number).to_le_bytes());
     bytes[4..].copy_from_slice(&to_u32(number).to_be_bytes());
     bytes
 }
 
-fn both_short(number: u16) -> [u8; 4] {
+fn both_endian_u16(number: u16) -> [u8; 4] {
     let [a, b] = number.to_le_bytes();
     let [c, d] = number.to_be_bytes();
     [a, b, c, d]

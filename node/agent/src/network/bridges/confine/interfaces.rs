@@ -19,7 +19,7 @@ use crate::network::bridges::spec::{is_down, names};
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Guest {
     pub(super) project: ProjectName,
-    /// Below the domain of a bridge.
+    /// DNS name, relative to a bridge's domain.
     pub(super) name: Option<DnsName>,
     pub(super) created_at: Timestamp,
     /// Whether it is on this member, or moving to it.
@@ -47,7 +47,7 @@ pub(super) struct Interface {
 pub(super) enum Ipv4 {
     None,
     Known(Ipv4Addr),
-    /// Its member reserves one: this one, if it is free.
+    /// The member reserves an address: the given one, if it is free.
     Reserved(Option<Ipv4Addr>),
 }
 
@@ -57,7 +57,7 @@ pub(super) fn has_other_machines(network: &Network) -> bool {
 }
 
 /// Whether the DHCP server of each member chooses the IPv4 addresses on a bridge.
-pub(super) fn leases_freely(network: &Network) -> bool {
+pub(super) fn uses_dynamic_leases(network: &Network) -> bool {
     !network.spans() && network.dhcp() && network.subnet4().is_some()
 }
 
@@ -93,7 +93,7 @@ struct Attachment<'a> {
     device: &'a str,
     nic: &'a Nic,
     network: &'a Network,
-    /// Whether it may use only the addresses that were assigned to it.
+    /// Whether the interface may use only the addresses that were assigned to it.
     is_filtered: bool,
 }
 
@@ -133,13 +133,13 @@ impl Attachment<'_> {
         } else {
             fixed.filter(|ip| self.may_use(IpAddr::V4(*ip)))
         };
-        if self.is_filtered && leases_freely(self.network) && address == fixed {
+        if self.is_filtered && uses_dynamic_leases(self.network) && address == fixed {
             return Ipv4::Reserved(address);
         }
         address.map_or(Ipv4::None, Ipv4::Known)
     }
 
-    /// A new subnet of a bridge leaves fixed addresses behind.
+    /// Whether a fixed address is usable in the bridge's subnet, which may have changed since the address was set.
     fn fits(&self, address: IpAddr) -> bool {
         match address {
             IpAddr::V4(ip) => self.network.subnet4().is_none_or(|subnet| usable4(self.network, subnet, ip)),
@@ -147,7 +147,7 @@ impl Attachment<'_> {
         }
     }
 
-    /// A tenant chooses a fixed address only where the cluster knows which are in use.
+    /// Whether the guest may use a fixed address. Tenants may choose one only where the cluster knows which are in use.
     fn may_use(&self, address: IpAddr) -> bool {
         let network = self.network;
         let is_managed = match address {
@@ -159,7 +159,8 @@ impl Attachment<'_> {
             && (is_choice || confinement::is_assigned(self.view, &self.instance.project, network, address))
     }
 
-    /// The cluster keeps the MAC addresses of its guests apart, but does not know those of routers and other machines.
+    /// Whether the guest may use a MAC address. The cluster keeps its guests' addresses unique, but does not know those
+    /// of routers and other machines.
     fn may_use_mac(&self, mac: Mac) -> bool {
         let is_uplink = self.network.text(bridge::IPV4_OVN_RANGES.name()).is_some();
         let has_others = is_uplink || has_other_machines(self.network);

@@ -1,4 +1,4 @@
-//! Keeps the confinement policy of this host current. The work follows the size of a change, not that of the cluster.
+//! Keeps the confinement policy of this host current. The cost depends on the size of a change, not of the cluster.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
@@ -18,7 +18,7 @@ pub(super) struct Planner {
     view: Option<StateView>,
     /// The guests here, and all guests of the projects in `observers`.
     guests: Guests,
-    /// Where each guest is in `guests`.
+    /// Project of each guest, which is its key in `guests`.
     projects: BTreeMap<InstanceId, ProjectName>,
     /// For a project, the confined projects here that may reach it.
     observers: BTreeMap<ProjectName, BTreeSet<ProjectName>>,
@@ -102,7 +102,7 @@ impl Planner {
             && moving.to == Some(me)
             && moving.from != me
         {
-            // It arrives with the project and the devices of the plan, and may run before the move is committed.
+            // An incoming guest has the plan's project and devices, and may run before the move is committed.
             let plan = &moving.plan;
             let spec = Spec {
                 devices: plan.spec.devices.clone(),
@@ -138,7 +138,7 @@ impl Planner {
         self.guests.entry(guest.project.clone()).or_default().insert(id, guest);
     }
 
-    /// Reads the guests on other members that the first guest of a confined project here may reach.
+    /// When a confined project gets its first local guest, loads the remote guests that the project may reach.
     fn observe_reachable(&mut self, view: &StateView, me: NodeId) {
         let mut unread = BTreeSet::new();
         for project in &self.changed_projects {

@@ -78,7 +78,8 @@ fn add_reachable(group: &mut Group, view: &StateView, bridge: &NetworkName, gues
                 group.peers.extend(interface.mac);
             }
             group.subnets.extend(interface.routes.iter().copied());
-            // On another member's separate bridge, its address may mean another guest than here.
+            // On a bridge that does not span the cluster, a remote guest's address may belong to a different guest
+            // here.
             if !guest.is_here && !network.spans() {
                 continue;
             }

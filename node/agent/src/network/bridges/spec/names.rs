@@ -9,7 +9,7 @@ use basalt_model::network::Network;
 use basalt_model::network::port::Port;
 use basalt_net::DnsName;
 
-/// Names that interfaces on one bridge have.
+/// DNS names that are already taken on one bridge.
 #[derive(Default)]
 pub(super) struct Names(BTreeSet<DnsName>);
 
@@ -33,7 +33,10 @@ pub(in crate::network::bridges) fn of_instance(instance: &Instance) -> Option<Dn
 
 /// Returns the domain of the instance's project, below that of the bridge.
 pub(super) fn subdomain(instance: &Instance) -> Option<DnsName> {
-    DnsName::new(instance.project.as_str().to_lowercase()).ok().filter(|_| !instance.project.is_default())
+    if instance.project.is_default() {
+        return None;
+    }
+    DnsName::new(instance.project.as_str().to_lowercase()).ok()
 }
 
 /// Returns the names and addresses of the interfaces on a bridge that spans the cluster.

@@ -54,7 +54,7 @@ impl Fake {
             }
             "blockdev-backup" => {
                 // The VM's writes would wait for a copy of its own node.
-                assert_eq!((&arguments["device"], &arguments["bitmap"]), (&json!(HERE), &json!(CHANGES)));
+                assert_eq!((&arguments["device"], &arguments["bitmap"]), (&json!(SECOND_ROOT_NODE), &json!(CHANGES)));
                 assert_eq!(self.job, None);
                 (self.job, self.speed) = (Some("running"), arguments["speed"].as_u64());
                 self.hangs &= self.speed.is_some();
@@ -62,7 +62,7 @@ impl Fake {
                 done()
             }
             "block-job-set-speed" => {
-                assert_eq!((&arguments["device"], self.job.is_some()), (&json!(THERE), true));
+                assert_eq!((&arguments["device"], self.job.is_some()), (&json!(TARGET_ROOT_NODE), true));
                 self.hangs &= arguments["speed"] != 0;
                 done()
             }
@@ -91,7 +91,7 @@ impl Fake {
         let root = json!({ "node": "incus_root", "name": CHANGES });
         match kind {
             "block-dirty-bitmap-merge" => {
-                assert_eq!((&data["node"], &data["bitmaps"]), (&json!(HERE), &json!([root])));
+                assert_eq!((&data["node"], &data["bitmaps"]), (&json!(SECOND_ROOT_NODE), &json!([root])));
                 self.taken.extend(&self.changed);
             }
             "block-dirty-bitmap-clear" => {
@@ -103,7 +103,7 @@ impl Fake {
     }
 
     fn show(&self, status: &str) -> Value {
-        let mut job = json!({ "id": THERE, "type": "backup", "status": status });
+        let mut job = json!({ "id": TARGET_ROOT_NODE, "type": "backup", "status": status });
         if let Some(why) = self.fails.filter(|_| status == "concluded") {
             job["error"] = why.into();
         }
@@ -207,9 +207,9 @@ async fn nothing_of_a_move_stays_in_qemu() {
         for _ in 0..2 {
             changes.connect(Path::new("/disk.sock"), &disk, &Source::File(file.try_clone().unwrap())).await.unwrap();
             let mut fake = fake.lock().unwrap();
-            assert_eq!(fake.nodes.keys().collect::<Vec<_>>(), [THERE, HERE]);
+            assert_eq!(fake.nodes.keys().collect::<Vec<_>>(), [TARGET_ROOT_NODE, SECOND_ROOT_NODE]);
             // QEMU has locked the disk for the VM, which is the only one that writes to it.
-            let node = &fake.nodes[HERE];
+            let node = &fake.nodes[SECOND_ROOT_NODE];
             assert_eq!((&node["read-only"], &node["file"]["locking"]), (&json!(true), &json!("off")));
             (fake.job, fake.hangs) = (Some("running"), true);
         }
@@ -224,7 +224,7 @@ async fn nothing_of_a_move_stays_in_qemu() {
 fn each_disk_has_names_of_its_own_that_qemu_accepts() {
     let devices = [ROOT, "data", "home", &"long".repeat(10), &"x".repeat(25)];
     let disks = devices.map(|device| Changes { socket: PathBuf::new(), device: device.to_owned() });
-    let names = disks.iter().flat_map(|disk| [disk.there(), disk.here(), guest_name(&disk.device)]);
+    let names = disks.iter().flat_map(|disk| [disk.target_node(), disk.second_node(), guest_name(&disk.device)]);
     let names: BTreeSet<String> = names.collect();
     assert!(names.len() == 15 && names.iter().all(|name| name.len() < 32), "{names:?}");
 }

@@ -11,7 +11,7 @@ use super::*;
 use crate::driver::CONNECT_TIMEOUT;
 use crate::driver::migrate::changes::{Changes, Source, second};
 use crate::driver::migrate::receive::connect_disks;
-use crate::driver::migrate::{CHANGES, POLL, READY, ROOT, pump};
+use crate::driver::migrate::{CHANGES, POLL_INTERVAL, READY, ROOT, pump};
 use crate::hardware::Drive;
 use crate::qmp::{BlockDirtyBitmapAdd, BlockExportAdd, NbdServerStart, Qmp};
 
@@ -64,7 +64,7 @@ async fn export(disk: &Drive) {
     let mut qmp = loop {
         match Qmp::connect(&disk.path.with_extension("qmp"), CONNECT_TIMEOUT).await {
             Ok(qmp) => break qmp,
-            Err(_) => tokio::time::sleep(POLL).await,
+            Err(_) => tokio::time::sleep(POLL_INTERVAL).await,
         }
     };
     let addr = json!({ "type": "unix", "data": { "path": disk.path.with_extension("nbd") } });

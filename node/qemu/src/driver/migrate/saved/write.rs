@@ -14,10 +14,10 @@ use basalt_model::InstanceId;
 use basalt_runtime::spawn_blocking;
 use serde_json::json;
 
-use super::{POLL, SAVE};
+use super::{POLL_INTERVAL, SAVE};
 use crate::driver::migrate::multifd::Endpoint;
-use crate::driver::migrate::send::{self, LONGEST_PAUSE, PAUSE};
-use crate::driver::migrate::went_on;
+use crate::driver::migrate::progress_unless_in_state;
+use crate::driver::migrate::send::{self, MAX_DOWNTIME_MS, UNTHROTTLED_DOWNTIME_MS};
 use crate::driver::{CONNECT_TIMEOUT, qmp_error};
 use crate::memory;
 use crate::qmp::{MigrateSetParameters, Qmp, QmpError, QueryMigrate};
@@ -49,7 +49,7 @@ impl Engine {
                 let why = format!("it needs more than {mebibytes} MiB, the size.state of the root disk");
                 Err(Error::Unsupported(format!("its memory cannot be saved: {why}")))
             }
-            // QEMU only says that nobody reads what it sends.
+            // Report the write error: QEMU's error only says that the socket was closed.
             (Err(error), _) => Err(failed()(error)),
             (Ok(()), Err(error)) => Err(error),
             (Ok(()), Ok(())) => {
@@ -63,9 +63,16 @@ impl Engine {
         Qmp::connect(&self.directory.file("qmp.sock"), CONNECT_TIMEOUT).await
     }
 
-    /// Has QEMU send the VM to a socket, which nobody else holds after that: its end is the end of the memory.
+    /// Tells QEMU to send the VM to `socket`. QEMU then holds the only copy, so the end of the stream ends the memory.
     async fn begin(&self, socket: File) -> Result<(), QmpError> {
-        send::begin(&mut self.qmp().await?, self.directory.path(), false, PAUSE, Endpoint::Socket(socket)).await
+        send::begin(
+            &mut self.qmp().await?,
+            self.directory.path(),
+            false,
+            UNTHROTTLED_DOWNTIME_MS,
+            Endpoint::Socket(socket),
+        )
+        .await
     }
 
     /// Waits until QEMU has sent everything.
@@ -75,9 +82,10 @@ impl Engine {
             let asked = async {
                 let mut qmp = self.qmp().await?;
                 let seen = qmp.run(&QueryMigrate {}).await?;
-                // Once all was sent that it had in the beginning. One that writes much would never be paused otherwise.
+                // After the first full pass, allow any downtime. A guest that writes much would never be paused
+                // otherwise.
                 if !is_last && seen.ram.as_ref().is_some_and(|ram| ram.dirty_sync_count > 1) {
-                    qmp.run(&MigrateSetParameters { parameters: json!({ "downtime-limit": LONGEST_PAUSE }) }).await?;
+                    qmp.run(&MigrateSetParameters { parameters: json!({ "downtime-limit": MAX_DOWNTIME_MS }) }).await?;
                     is_last = true;
                 }
                 Ok(seen)
@@ -85,15 +93,15 @@ impl Engine {
             match asked.await {
                 Ok(seen) => {
                     let failed = |detail| Error::Step { id: self.id, doing: SAVE, detail, source: None };
-                    if went_on(seen, "completed").map_err(failed)?.is_none() {
+                    if progress_unless_in_state(seen, "completed").map_err(failed)?.is_none() {
                         return Ok(());
                     }
                 }
-                // It answers nobody while it sends what is left.
+                // QEMU does not respond while it sends the remaining memory.
                 Err(QmpError::Timeout { .. }) if self.process.alive() => {}
                 Err(error) => return Err(qmp_error(self.id, SAVE)(error)),
             }
-            tokio::time::sleep(POLL).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
 }

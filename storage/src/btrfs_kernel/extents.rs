@@ -1,7 +1,7 @@
 //! Identifies the content of a part of a file without reading it.
 //!
-//! Btrfs never overwrites an extent, so its address and the transaction that wrote it identify its content for the life of
-//! the file system. Two states can therefore be compared after the snapshot of the first one has been deleted.
+//! Btrfs never overwrites an extent, so its address and the transaction that wrote it identify its content for the life
+//! of the file system. Two states can therefore be compared after the snapshot of the first one has been deleted.
 
 use std::collections::{HashSet, VecDeque};
 use std::fs::File;
@@ -13,7 +13,7 @@ use std::path::Path;
 use nix::sys::statfs::{BTRFS_SUPER_MAGIC, fstatfs};
 use rustix::fs::{IFlags, ioctl_getflags, syncfs};
 
-use crate::btrfs::kernel::call::{self, Item, number};
+use crate::btrfs_kernel::call::{self, Item, number};
 
 /// In a search, the tree of the open file.
 const OWN_TREE: u64 = 0;
@@ -21,7 +21,7 @@ const OWN_TREE: u64 = 0;
 const EXTENT_DATA: u32 = 108;
 /// Inline data is at most one sector.
 const LARGEST_INLINE: u64 = 64 << 10;
-/// Bytes of the file whose extents are in memory at once.
+/// Size of the file range whose extents are loaded at a time.
 const WINDOW: u64 = 256 << 20;
 
 /// The extents of a file that nobody changes.
@@ -59,7 +59,8 @@ impl Extent {
 }
 
 impl Extents {
-    /// `None` if the file is not on Btrfs or is written in place (`nodatacow`), or if this process may not search its tree.
+    /// `None` if the file is not on Btrfs or is written in place (`nodatacow`), or if this process may not search its
+    /// tree.
     pub fn open(path: &Path) -> io::Result<Option<Self>> {
         let file = File::open(path)?;
         let found = file.metadata()?;
@@ -111,7 +112,7 @@ impl Shared {
         let extents = || items.iter().filter_map(Extent::parse).filter_map(|one| Some((one.identity?[1], one.range)));
         let known = extents().filter(|(address, _)| self.0.contains(address));
         let shared = known.map(|(_, range)| range.end - range.start).sum();
-        // Only now: a file that was partly overwritten refers to one extent several times.
+        // Add the addresses only after counting: a partly overwritten file refers to one extent several times.
         self.0.extend(extents().map(|(address, _)| address));
         Ok(shared)
     }

@@ -1,7 +1,7 @@
 //! System calls for btrfs: neither nix nor rustix has them.
 //!
-//! A directory is found by the number of its subvolume and its own number there, never by a path: whatever a guest does with
-//! its directories meanwhile, nothing else is reached.
+//! Directories are opened by subvolume id and inode number, never by path, so a guest cannot redirect a call by
+//! renaming its directories.
 
 #![expect(unsafe_code, reason = "no safe wrappers exist for them")]
 
@@ -16,7 +16,7 @@ use nix::libc;
 use rustix::ioctl::{self, Getter, NoArg, Opcode, Setter, Updater, opcode};
 use uuid::Uuid;
 
-/// What the kernel calls `struct btrfs_ioctl_vol_args`.
+/// `struct btrfs_ioctl_vol_args`.
 #[repr(C)]
 struct Name {
     unused: i64,
@@ -97,7 +97,7 @@ struct QuotaLimit {
     rest: [u64; 2],
 }
 
-/// `struct file_handle` with that of an entry of btrfs.
+/// `struct file_handle`, followed by a Btrfs file handle.
 #[repr(C)]
 struct Handle {
     length: u32,
@@ -122,12 +122,12 @@ const RECOUNT: Opcode = opcode::write::<[u64; 8]>(BTRFS, 44);
 const AWAIT_QUOTAS: Opcode = opcode::none(BTRFS, 46);
 const INFO: Opcode = opcode::read::<Info>(BTRFS, 60);
 
-/// The flag of a read-only subvolume, when it is set and when it is read.
+/// The read-only flag of a subvolume, whose value differs between the ioctls that set and read it.
 const SET_READ_ONLY: u64 = 2;
 const IS_READ_ONLY: u64 = 1;
-/// The top directory of each subvolume has this number in it.
+/// The inode number of the top directory of every subvolume.
 pub const TOP: u64 = 256;
-/// The type of a handle that consists of two numbers and a generation, and its length.
+/// The type and length of a file handle that consists of inode number, subvolume id and generation.
 const HANDLE: i32 = 0x4D;
 const HANDLE_LENGTH: u32 = 20;
 
@@ -137,13 +137,13 @@ pub fn create(directory: impl AsFd, name: &OsStr) -> io::Result<()> {
     unsafe { ioctl::ioctl(directory, Setter::<CREATE, Name>::new(named(name)?)) }.map_err(io::Error::from)
 }
 
-/// Removes a subvolume in which there are no others.
+/// Removes a subvolume that has no nested subvolumes.
 pub fn destroy(directory: impl AsFd, name: &OsStr) -> io::Result<()> {
     // SAFETY: this operation reads one `struct btrfs_ioctl_vol_args`.
     unsafe { ioctl::ioctl(directory, Setter::<DESTROY, Name>::new(named(name)?)) }.map_err(io::Error::from)
 }
 
-/// Makes a copy of a subvolume that can be written, without the subvolumes in it. It is on disk afterwards.
+/// Creates a writable snapshot of a subvolume, without its nested subvolumes. The snapshot is durable on return.
 pub fn snapshot(source: impl AsFd, directory: impl AsFd, name: &OsStr) -> io::Result<()> {
     let source = source.as_fd();
     let wanted =
@@ -156,7 +156,7 @@ fn named(name: &OsStr) -> io::Result<Name> {
     Ok(Name { unused: 0, name: padded(name)? })
 }
 
-/// A name that ends with a zero byte.
+/// Returns a name as a zero-terminated array.
 fn padded<const LENGTH: usize>(name: &OsStr) -> io::Result<[u8; LENGTH]> {
     let mut padded = [0; LENGTH];
     let name = name.as_bytes();
@@ -196,19 +196,19 @@ pub fn set_read_only(subvolume: impl AsFd, read_only: bool) -> io::Result<()> {
     unsafe { ioctl::ioctl(subvolume, Setter::<SET_FLAGS, u64>::new(flags)) }.map_err(io::Error::from)
 }
 
-/// Sets the name under which streams mention a subvolume that can be written.
+/// Sets the received UUID of a writable subvolume, by which send streams identify it.
 pub fn set_received(subvolume: impl AsFd, name: Uuid) -> io::Result<()> {
     let mut received = Received { uuid: name.into_bytes(), rest: [0; 23] };
     // SAFETY: this operation reads and writes one `struct btrfs_ioctl_received_subvol_args`.
     unsafe { ioctl::ioctl(subvolume, Updater::<SET_RECEIVED, Received>::new(&mut received)) }.map_err(io::Error::from)
 }
 
-/// Opens a directory by the number of its subvolume and its own there. `pool` is any directory of the file system.
+/// Opens a directory by subvolume id and inode number. `pool` is any directory of the file system.
 pub fn open(pool: impl AsFd, subvolume: u64, number: u64) -> io::Result<OwnedFd> {
     let mut handle = Handle { length: HANDLE_LENGTH, kind: HANDLE, number, subvolume, generation: 0 };
     let flags = libc::O_RDONLY | libc::O_DIRECTORY | libc::O_CLOEXEC;
-    // SAFETY: the descriptor stays open until the call returns, which reads as many bytes after the head of the handle as
-    // that says.
+    // SAFETY: the descriptor stays open until the call returns. The kernel reads `length` bytes after the header of the
+    // handle.
     let opened = unsafe { libc::open_by_handle_at(pool.as_fd().as_raw_fd(), (&raw mut handle).cast(), flags) };
     let opened = Errno::result(opened)?;
     // SAFETY: the call has just made this descriptor, and nobody else knows it.
@@ -255,28 +255,28 @@ pub fn items(
     }
 }
 
-/// Length of the head of a found item: transaction, object, offset, kind, length.
-const HEAD: usize = 32;
+/// Length of the header of a search result: transaction, object, offset, kind, length.
+const SEARCH_HEADER_BYTES: usize = 32;
 
 fn read_items(mut found: &[u8], count: u32) -> Vec<Item> {
     let mut items = Vec::new();
     for _ in 0..count {
-        let (Some(offset), Some(length)) = (number(found, 16), found.get(28..HEAD)) else { break };
+        let (Some(offset), Some(length)) = (number(found, 16), found.get(28..SEARCH_HEADER_BYTES)) else { break };
         let length = length.iter().rev().fold(0, |length, byte| (length << 8) | usize::from(*byte));
-        let Some(content) = found.get(HEAD..HEAD + length) else { break };
+        let Some(content) = found.get(SEARCH_HEADER_BYTES..SEARCH_HEADER_BYTES + length) else { break };
         items.push(Item { offset, content: content.to_vec() });
-        found = &found[HEAD + length..];
+        found = &found[SEARCH_HEADER_BYTES + length..];
     }
     items
 }
 
-/// The number at this place of an item.
+/// Reads a little-endian `u64` at offset `at` of an item.
 pub fn number(content: &[u8], at: usize) -> Option<u64> {
     Some(u64::from_le_bytes(*content.get(at..)?.first_chunk()?))
 }
 
-/// Has the space of each subvolume counted, and returns when that is done. It may take minutes.
-pub fn count_space(pool: impl AsFd) -> io::Result<()> {
+/// Enables space accounting for subvolumes, and waits for the initial scan, which may take minutes.
+pub fn enable_quotas(pool: impl AsFd) -> io::Result<()> {
     let mut control = QuotaControl { command: 1, status: 0 };
     // SAFETY: this operation reads and writes one `struct btrfs_ioctl_quota_ctl_args`.
     unsafe { ioctl::ioctl(&pool, Updater::<CONTROL_QUOTAS, QuotaControl>::new(&mut control))? };
@@ -284,30 +284,31 @@ pub fn count_space(pool: impl AsFd) -> io::Result<()> {
     unsafe { ioctl::ioctl(&pool, NoArg::<AWAIT_QUOTAS>::new()) }.map_err(io::Error::from)
 }
 
-/// Has the space of each subvolume counted again, in the background.
-pub fn recount_space(pool: impl AsFd) -> io::Result<()> {
+/// Starts a rescan of the accounted space in the background.
+pub fn rescan_quotas(pool: impl AsFd) -> io::Result<()> {
     // SAFETY: this operation reads one `struct btrfs_ioctl_quota_rescan_args`, which is eight numbers.
     unsafe { ioctl::ioctl(pool, Setter::<RECOUNT, [u64; 8]>::new([0; 8])) }.map_err(io::Error::from)
 }
 
-/// Most bytes in a subvolume; by default, any number.
+/// Size limits of a subvolume in bytes. `None` means unlimited.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Limit {
     pub referenced: Option<u64>,
     pub exclusive: Option<u64>,
 }
 
-/// Limits the bytes in a subvolume. `pool` must be another one: a subvolume that is full refuses it.
+/// Sets the size limits of a subvolume. `pool` must be in another subvolume, because a full one refuses the call.
 pub fn set_limit(pool: impl AsFd, subvolume: u64, limit: Limit) -> io::Result<()> {
-    // All bits mean that there is none.
+    // `u64::MAX` removes a limit.
     let [referenced, exclusive] = [limit.referenced, limit.exclusive].map(|bytes| bytes.unwrap_or(u64::MAX));
     let mut limit = QuotaLimit { id: subvolume, flags: 3, referenced, exclusive, rest: [0; 2] };
     // SAFETY: this operation reads one `struct btrfs_ioctl_qgroup_limit_args`.
     unsafe { ioctl::ioctl(pool, Updater::<SET_LIMIT, QuotaLimit>::new(&mut limit)) }.map_err(io::Error::from)
 }
 
-/// Removes what is counted of a subvolume. Newer kernels do that themselves when it is gone, and refuse this before.
-pub fn forget_space(pool: impl AsFd, subvolume: u64) -> io::Result<()> {
+/// Removes the quota group of a subvolume. Newer kernels refuse this while the subvolume exists, and remove the group
+/// themselves afterwards.
+pub fn remove_quota_group(pool: impl AsFd, subvolume: u64) -> io::Result<()> {
     let group = QuotaGroup { create: 0, id: subvolume };
     // SAFETY: this operation reads one `struct btrfs_ioctl_qgroup_create_args`.
     unsafe { ioctl::ioctl(pool, Setter::<CHANGE_GROUP, QuotaGroup>::new(group)) }.map_err(io::Error::from)
@@ -336,7 +337,7 @@ mod tests {
         let expect = expect.map(|(offset, content)| Item { offset, content: content.to_vec() });
         assert_eq!(read_items(&found, 2), expect);
         assert_eq!(read_items(&found, 1), expect[..1]);
-        let first = HEAD + b"first".len();
+        let first = SEARCH_HEADER_BYTES + b"first".len();
         assert_eq!((read_items(&found[..first - 1], 2).len(), read_items(&found[..first], 2).len()), (0, 1), "cut off");
     }
 }

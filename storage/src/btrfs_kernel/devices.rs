@@ -5,7 +5,7 @@ use std::path::Path;
 
 use uuid::Uuid;
 
-use crate::btrfs::kernel::call;
+use crate::btrfs_kernel::call;
 
 /// Describes the faulty devices of the file system that holds `directory`. `None` also if that is not Btrfs.
 pub fn fault(directory: &Path) -> Option<String> {
@@ -22,7 +22,8 @@ fn fault_in(devinfo: &Path) -> Option<String> {
         if read("missing").trim() == "1" {
             return Some(format!("Btrfs device {id} is missing: replace it with `btrfs replace`"));
         }
-        // A disk that fails while it is mounted never counts as missing. Without a second one, users get the errors.
+        // A disk that fails while mounted is never marked as missing, so check its error counters. With a single disk,
+        // users see the errors directly.
         let counts = read("error_stats");
         let errors: u64 = counts.split_whitespace().filter_map(|word| word.parse::<u64>().ok()).sum();
         (errors > 0 && devices.len() > 1).then(|| {
