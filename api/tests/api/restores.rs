@@ -325,7 +325,9 @@ async fn a_copy_does_not_go_back_to_the_volumes_of_its_source() {
     client.done(client.post(INSTANCES, copy.clone()).await).await;
     let jobs = || world.state().volumes.values().map(|volume| volume.job.number).sum::<u64>();
     let before = jobs();
-    client.done(client.post(INSTANCES, copy.clone()).await).await;
+    let answer = client.post(INSTANCES, copy.clone()).await;
+    assert!(!warnings(&answer).contains("keeps its own device"), "{}", warnings(&answer));
+    client.done(answer).await;
     assert_eq!(volumes(client, "trial").await, ["trial-pgdata", "trial-logs"]);
     assert_eq!(jobs(), before + 2, "both are refreshed");
     client.post(VOLUMES, json!({"name": "own"})).await.ok();
@@ -357,7 +359,9 @@ async fn a_copy_does_not_go_back_to_the_volumes_of_its_source() {
     let refused = client.post(INSTANCES, copy.clone()).await.error(400);
     assert!(refused.contains("trial would not get the data of storage volume default/pgdata"), "{refused}");
     let mut without = copy.clone();
-    without["devices"] = json!({"data": {"type": "none"}});
+    // `basalt` and `lxc` merge the option into the device of the source.
+    without["devices"] = json!({"data": mount("pgdata")});
+    without["devices"]["data"]["type"] = json!("none");
     client.done(client.post(INSTANCES, without).await).await;
     assert_eq!(volumes(client, "trial").await, ["logs"], "it has that one through its profile");
 }

@@ -3,8 +3,8 @@
 //! ```text
 //!  check everything on a copy of the state --> snapshot, if a guest runs --> copy each volume, marked --> copy the instance
 //! ```
-//! As in a restore, the complete instance removes the marks. After a failure, the volumes are deleted. After a crash,
-//! this member, which owns them, deletes the marked ones when it starts again.
+//! As in a restore, the new volumes are marked until the instance is complete. After a failure, the volumes are
+//! deleted. After a crash, this member, which owns them, deletes the marked volumes when it restarts.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -24,8 +24,9 @@ use basalt_types::Map;
 use basalt_types::instance::{Post, Source};
 
 use super::import::{new_volumes, owner};
+use super::shared_volumes::{copied_from, refreshed_from};
 use super::{copy, set_aside, shared_volumes};
-use crate::backup::{ended, reported};
+use crate::backup::{omission_warnings, wait_for_operation};
 use crate::call::Call;
 use crate::error::{Error, refuse};
 use crate::operation::Handle;
@@ -53,11 +54,11 @@ pub(super) struct VolumeCopies {
 }
 
 impl VolumeCopies {
-    /// Takes the writable disks of its source from a new instance, and makes its devices refer to new volumes. Nothing
-    /// is changed in the cluster. `None` if the request is not for a copy, or asks to share the disks.
+    /// Plans copies of the source's writable volumes, and points the devices of the new instance at them. Nothing is
+    /// changed in the cluster. `None` if the request is not for a copy, or asks to share the disks.
     ///
     /// # Errors
-    /// A volume cannot be copied, or the request belongs to the member that will own the volumes.
+    /// A volume cannot be copied, or the request must be forwarded to the member that will own the volumes.
     pub(super) fn plan(call: &Call, instance: &mut Instance, body: &Post) -> Result<Option<Self>, Error> {
         if body.source.kind != "copy" || body.source.share_disks {
             return Ok(None);
@@ -70,11 +71,11 @@ impl VolumeCopies {
         for (name, path) in shared_volumes::host_paths(view, instance) {
             if their_paths.iter().any(|(_, theirs)| *theirs == path) {
                 set_aside::detach(view, &instance.project, &mut instance.spec, &name);
-                warnings.push(shared_volumes::path_of_original(&name, &path));
+                warnings.push(shared_volumes::host_path_warning(&name, &path));
             }
         }
         let mut planned =
-            VolumeCopies { source, volumes: Vec::new(), preview: view.clone(), warnings: reported(warnings) };
+            VolumeCopies { source, volumes: Vec::new(), preview: view.clone(), warnings: omission_warnings(warnings) };
         let devices = view.expanded_devices(&instance.project, &instance.spec);
         for volume in view.volumes_of(&original) {
             let mut users = devices.clone();
@@ -91,7 +92,7 @@ impl VolumeCopies {
         }
         if let Some(first) = planned.volumes.first() {
             call.on(first.record.owner)?;
-            planned.assume(&Command::Instance(InstanceCommand::Create(Box::new(instance.clone()))))?;
+            planned.apply_to_preview(&Command::Instance(InstanceCommand::Create(Box::new(instance.clone()))))?;
         }
         Ok(Some(planned))
     }
@@ -123,23 +124,24 @@ impl VolumeCopies {
         )?;
         let mut config = config::copied(view, source, Default::default())?;
         config.insert(VOLATILE_RESTORES.to_string(), instance.id.to_string());
-        let blank = record::record(call, (&pool, name.as_str()), (source.content, volume::Origin::Empty), config)?;
+        let blank = record::record(call, &pool, name.as_str(), source.content, volume::Origin::Empty, config)?;
         let is_alone = instance_point.is_some() || wanted.instance_only || wanted.container_only;
-        let snapshots = if is_alone { Vec::new() } else { volume_copy::copied(view, source, blank.id) };
+        let snapshots = if is_alone { Vec::new() } else { volume_copy::copied_snapshots(view, source, blank.id) };
         let point = instance_point.and_then(|point| self.taken_with(view, point, source.id));
         let (copy, snapshots) = volume_copy::plan(source.id, point, snapshots);
         let record = CustomVolume {
             origin: volume::Origin::Copy(Box::new(copy)),
             description: source.description.clone(),
             owner: self.owner(call, instance, source)?,
-            // By this, a refresh of the instance tells its volumes from those that a user has copied.
+            // A refresh of the instance uses the equal timestamp to distinguish these volumes from those that a user
+            // has copied.
             created_at: instance.created_at,
             ..blank
         };
         let create = VolumeCommand::Create { volume: Box::new(record.clone()), snapshots: snapshots.clone() };
-        self.assume(&Command::Volume(create)).map_err(|error| failed(source, &error))?;
+        self.apply_to_preview(&Command::Volume(create)).map_err(|error| copy_error(source, &error))?;
         let ready = VolumeCommand::Report { id: record.id, epoch: record.epoch, report: Report::Ready };
-        self.assume(&Command::Volume(ready))?;
+        self.apply_to_preview(&Command::Volume(ready))?;
         self.warnings
             .push(format!("the copy of storage volume {}/{} is named {pool}/{name}", source.pool, source.name));
         self.volumes.push(NewVolume { source: source.id, record: record.clone(), snapshots });
@@ -155,7 +157,7 @@ impl VolumeCopies {
         }
     }
 
-    /// Returns the member of the new volumes, which the instance follows.
+    /// Returns the member that will own the new volumes, and therefore the instance.
     fn owner(&self, call: &Call, instance: &Instance, volume: &CustomVolume) -> Result<NodeId, Error> {
         match self.volumes.first() {
             Some(first) => Ok(first.record.owner),
@@ -170,7 +172,7 @@ impl VolumeCopies {
         snapshots.find(|snapshot| snapshot.is_ready() && snapshot.created_at == time).map(|snapshot| snapshot.id)
     }
 
-    fn assume(&mut self, command: &Command) -> Result<(), Error> {
+    fn apply_to_preview(&mut self, command: &Command) -> Result<(), Error> {
         self.preview.check_new_snapshots(command).map_err(Error::Forbidden)?;
         let mut state = ClusterState::clone(&self.preview);
         state.apply(command)?;
@@ -178,12 +180,12 @@ impl VolumeCopies {
         Ok(())
     }
 
-    /// Copies the volumes and then the instance, or nothing.
+    /// Copies the volumes and then the instance. If either step fails, the new volumes are deleted.
     pub(super) async fn run(mut self, call: &Call, mut instance: Instance, handle: &Handle) -> Result<(), Error> {
         let mut temporary = Vec::new();
         let mut begun = Vec::new();
         let copied = async {
-            self.fix_moment(call, &mut instance, &mut temporary).await?;
+            self.snapshot_sources(call, &mut instance, &mut temporary).await?;
             for NewVolume { source, record, snapshots } in &self.volumes {
                 let create = VolumeCommand::Create { volume: Box::new(record.clone()), snapshots: snapshots.clone() };
                 let made = async {
@@ -192,7 +194,7 @@ impl VolumeCopies {
                     wait::volume::made(&call.tasks, record.id, handle).await
                 };
                 made.await.map_err(|error| match call.view.volumes.get(source) {
-                    Some(source) => failed(source, &error),
+                    Some(source) => copy_error(source, &error),
                     None => error,
                 })?;
             }
@@ -205,20 +207,21 @@ impl VolumeCopies {
         }
         match copied {
             // An instance that only failed to start is kept.
-            Err(error) if !call.latest().instances.get(&instance.id).is_some_and(Instance::made) => {
+            Err(error) if !call.latest().instances.get(&instance.id).is_some_and(Instance::has_root_volume) => {
                 Err(new_volumes::undo(call, &begun, error).await)
             }
             outcome => {
                 for NewVolume { record, .. } in &self.volumes {
-                    call.happened("storage-volume-created", volume_resource::url(record), Some(&record.project));
+                    call.publish_event("storage-volume-created", volume_resource::url(record), Some(&record.project));
                 }
                 outcome
             }
         }
     }
 
-    /// Makes all copies read snapshots of one moment, if a guest may write meanwhile. Adds the snapshots to `temporary`.
-    async fn fix_moment(
+    /// If a guest may write during the copy, takes snapshots of the root disk and the volumes at one point in time, and
+    /// makes them the sources of the copies. Adds the snapshots to `temporary`.
+    async fn snapshot_sources(
         &mut self,
         call: &Call,
         instance: &mut Instance,
@@ -234,7 +237,8 @@ impl VolumeCopies {
         let at = clock::now();
         let expires_at = Timestamp(at.0 + SNAPSHOT_LIFETIME.as_secs() * 1_000_000);
         let create = SnapshotCommand::CreateWithVolumes { instance: self.source.id, id, name, at, expires_at };
-        // A project that blocks snapshots may still copy: it does not keep these.
+        // Bypasses the check in `Call::propose`: a project that blocks snapshots may still copy, as these are
+        // temporary.
         call.tasks.propose(Command::Snapshot(create)).await?;
         wait::snapshot::taken(&call.tasks, self.source.id.into(), id).await?;
         temporary.push((self.source.id.into(), id));
@@ -263,24 +267,11 @@ async fn delete_snapshot(call: &Call, volume: VolumeId, snapshot: SnapshotId) {
     }
 }
 
-fn failed(volume: &CustomVolume, error: &Error) -> Error {
+fn copy_error(volume: &CustomVolume, error: &Error) -> Error {
     let CustomVolume { pool, name, .. } = volume;
     Error::Refused(format!(
         "cannot copy storage volume {pool}/{name}: {error} (`--device DEVICE,type=none` copies the instance without it)"
     ))
-}
-
-/// Returns the volume that `own` was copied from, if that happened as part of making `copy`.
-fn copied_from(copy: &Instance, own: &CustomVolume) -> Option<VolumeId> {
-    match &own.origin {
-        volume::Origin::Copy(origin) if own.created_at == copy.created_at => Some(origin.source),
-        _ => None,
-    }
-}
-
-/// Returns the volume from which a refresh of `copy` updates `own`.
-fn refreshed_from(view: &StateView, copy: &Instance, own: &CustomVolume) -> Option<VolumeId> {
-    if view.instances_with(own).any(|user| user.id != copy.id) { None } else { copied_from(copy, own) }
 }
 
 /// Refuses a refresh that would leave out a writable volume of the source, unless the user has chosen another device in
@@ -294,7 +285,7 @@ pub(super) fn check_refresh(view: &StateView, source: &Instance, copy: &Instance
         held.iter().any(|own| copied_from(copy, own).is_some() && device::is_volume(properties, &own.pool, &own.name))
     };
     let mut present = view.expanded_devices(&copy.project, &copy.spec);
-    // With the devices of type `none`.
+    // Also include the devices of type `none`, which expansion removes.
     present.extend(copy.spec.devices.clone());
     let devices = view.expanded_devices(&source.project, &source.spec);
     for original in view.volumes_of(source) {
@@ -312,7 +303,7 @@ pub(super) fn check_refresh(view: &StateView, source: &Instance, copy: &Instance
             let was_replaced = at_path.or(present.get(name)).is_some_and(|own| !is_automatic(own));
             // The copy of an earlier volume of the source is no replacement: it would silently stay outdated.
             let is_replacement =
-                |asked: &Map| disk::SOURCE.text(asked) != disk::SOURCE.text(properties) && !is_automatic(asked);
+                |asked: &Map| !device::is_volume(asked, &original.pool, &original.name) && !is_automatic(asked);
             let is_requested = body.devices.get(name).is_some_and(is_replacement);
             if !was_replaced && !is_requested {
                 return Err(Error::Refused(format!(
@@ -330,7 +321,8 @@ pub(super) fn check_refresh(view: &StateView, source: &Instance, copy: &Instance
 pub(super) async fn refresh(call: &Call, source: InstanceId, copy: InstanceId, wanted: &Source) -> Result<(), Error> {
     let view = call.latest();
     let Some((source, copy)) = view.instances.get(&source).zip(view.instances.get(&copy)) else { return Ok(()) };
-    // The volumes of today do not belong to the root disk of a snapshot.
+    // A refresh from a snapshot skips the volumes, because their current content does not match the snapshot's root
+    // disk.
     if wanted.source.contains('/') {
         return Ok(());
     }
@@ -358,7 +350,7 @@ pub(super) async fn refresh(call: &Call, source: InstanceId, copy: InstanceId, w
         let pool = call.pool(own.pool.as_str())?;
         let refreshed = match Box::pin(volume_copy::post(request, &pool, body)).await.map(|done| done.effect) {
             Ok(Effect::Started(operation)) => {
-                let operation = ended(call, *operation).await;
+                let operation = wait_for_operation(call, *operation).await;
                 if operation.succeeded() { Ok(()) } else { Err(Error::Refused(operation.err)) }
             }
             Ok(Effect::Completed | Effect::Created(_)) => Ok(()),

@@ -1,30 +1,30 @@
-//! Storage volumes and host paths that a new instance or a copy would share with others. Two guests that both take a disk
-//! for their own, such as two database servers, destroy its data.
+//! Storage volumes and host paths that a new instance or a copy would share with others. Two guests that each assume
+//! exclusive use of a disk, such as two database servers, destroy its data.
 
 use std::collections::BTreeSet;
 use std::path::Path;
 
-use basalt_model::device::VolumeDisk;
+use basalt_model::device::{self, VolumeDisk};
 use basalt_model::instance::{Instance, Spec};
 use basalt_model::keys::disk;
 use basalt_model::snapshot::Snapshot;
-use basalt_model::volume::{Content, CustomVolume};
+use basalt_model::volume::{Content, CustomVolume, Origin};
 use basalt_model::{StateView, VolumeId};
 use basalt_types::Map;
 
 use super::set_aside::detach;
 use crate::saved_disks::host_path;
 
-/// Most instances that a warning names, and most warnings: they are headers of a response.
-const NAMED: usize = 5;
+/// Maximum number of instances that a warning names, and of warnings, which are sent as response headers.
+const MAX_NAMED_INSTANCES: usize = 5;
 
-const WARNINGS: usize = 20;
+const MAX_WARNINGS: usize = 20;
 
 const HOW_TO_SHARE: &str = "To share it, use --share-disks or add the device afterwards";
 
-/// Takes all volumes from an instance that comes back beside its original, and from its snapshots, which would attach them
-/// again when they are restored. The volumes in `own` stay, and so do unused volumes that are not the original's
-/// (`is_other`). Returns what was left out.
+/// Detaches all volumes from an instance that is restored in addition to its original, and from its snapshots, which
+/// would attach them again when they are restored. The volumes in `own` stay, and so do unused volumes that are not the
+/// original's (`is_other`). Returns descriptions of the detached devices.
 pub(crate) fn detach_all(
     view: &StateView,
     instance: &mut Instance,
@@ -58,22 +58,22 @@ pub(crate) fn detach_all(
     left_out
 }
 
-/// Takes the writable host paths from an instance whose original still exists, and from its snapshots. Returns what was
-/// left out.
+/// Detaches the writable host paths from an instance whose original still exists, and from its snapshots. Returns
+/// descriptions of the detached devices.
 pub(crate) fn detach_host_paths(view: &StateView, instance: &mut Instance, snapshots: &mut [Snapshot]) -> Vec<String> {
     let mut left_out = Vec::new();
     let new = instance.clone();
     for spec in snapshots.iter_mut().map(|snapshot| &mut snapshot.spec).chain([&mut instance.spec]) {
         for (device, path) in host_paths(view, &Instance { spec: spec.clone(), ..new.clone() }) {
             detach(view, &new.project, spec, &device);
-            left_out.push(path_of_original(&device, &path));
+            left_out.push(host_path_warning(&device, &path));
         }
     }
     left_out
 }
 
 /// Says why a copy does not have a host path.
-pub(crate) fn path_of_original(device: &str, path: &str) -> String {
+pub(crate) fn host_path_warning(device: &str, path: &str) -> String {
     format!("device {device}: the original instance writes to host path {path}. {HOW_TO_SHARE}")
 }
 
@@ -84,7 +84,7 @@ pub(crate) fn host_paths(view: &StateView, instance: &Instance) -> Vec<(String, 
     writable.filter_map(|(device, properties)| Some((device, host_path(&properties)?.to_owned()))).collect()
 }
 
-/// Takes the writable disks from an instance that another one has too. Returns what was left out.
+/// Detaches the writable disks that another instance also uses. Returns descriptions of the detached devices.
 pub(crate) fn detach_shared(view: &StateView, instance: &mut Instance) -> Vec<String> {
     let mut left_out = Vec::new();
     for WritableDisk { device, what, users, .. } in writable_disks(view, instance) {
@@ -128,17 +128,17 @@ fn writable_disks(view: &StateView, instance: &Instance) -> Vec<WritableDisk> {
     disks
 }
 
-/// Where the configuration comes from that a copy gets again.
+/// Where the source of a refreshed copy is.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum SourceLocation {
     ThisCluster,
-    /// Its volumes are not those of this cluster, but it may be on the same host.
+    /// The source's volumes are not those of this cluster, but it may run on the same host.
     OtherServer,
 }
 
-/// Keeps a copy that gets the `spec` of its source again from attaching the source's writable disks. It keeps the disks
-/// with which it has replaced them, at the same path or under the same name. Devices that the user has `asked` for are
-/// exempt. Returns warnings.
+/// Prevents a copy that gets the `spec` of its source again from attaching the source's writable disks. The copy keeps
+/// its own replacements, matched by path or device name. Devices that the user has `asked` for are exempt. Returns
+/// warnings.
 pub(crate) fn keep_own(
     view: &StateView,
     copy: &Instance,
@@ -171,29 +171,46 @@ pub(crate) fn keep_own(
             None => format!("{what} belongs to the original instance"),
         };
         detach(view, &copy.project, spec, &device);
-        warnings.push(match own {
-            Some((name, own)) => {
-                kept.push((name.clone(), own.clone()));
-                format!("{} keeps its own device {name}, as {why}", copy.name)
-            }
-            None => format!("left out: device {device}: {why}"),
+        let Some((name, own)) = own else {
+            warnings.push(format!("left out: device {device}: {why}"));
+            continue;
+        };
+        kept.push((name.clone(), own.clone()));
+        let is_refreshed = view.volumes_of(copy).into_iter().any(|volume| {
+            device::is_volume(own, &volume.pool, &volume.name) && refreshed_from(view, copy, volume).is_some()
         });
+        if !is_refreshed {
+            warnings.push(format!("{} keeps its own device {name}, without the data of the source: {why}", copy.name));
+        }
     }
     spec.devices.extend(kept);
-    warnings.truncate(WARNINGS);
+    warnings.truncate(MAX_WARNINGS);
     warnings
 }
 
-/// Names the other instances that write to a host path, or above or below it. Any member counts: it may be a network
-/// mount.
+/// Returns the volume that `own` was copied from, if that happened as part of making `copy`.
+pub(super) fn copied_from(copy: &Instance, own: &CustomVolume) -> Option<VolumeId> {
+    match &own.origin {
+        Origin::Copy(origin) if own.created_at == copy.created_at => Some(origin.source),
+        _ => None,
+    }
+}
+
+/// Returns the volume from which a refresh of `copy` updates `own`.
+pub(super) fn refreshed_from(view: &StateView, copy: &Instance, own: &CustomVolume) -> Option<VolumeId> {
+    if view.instances_with(own).any(|user| user.id != copy.id) { None } else { copied_from(copy, own) }
+}
+
+/// Names the other instances that write to a host path, or to its ancestors or descendants. Instances on all members
+/// count, because the path may be a network mount.
 fn writers(view: &StateView, instance: &Instance, path: &str) -> Option<String> {
     let overlaps = |other: &str| Path::new(other).starts_with(path) || Path::new(path).starts_with(other);
     let writes = |other: &&Instance| host_paths(view, other).iter().any(|(_, found)| overlaps(found));
     names(instance, view.instances.values().filter(writes))
 }
 
-/// Returns the volumes that the devices of an instance mean on its member, or else on any. The devices of a copy's source
-/// may mean volumes of another member.
+/// Returns the volumes that the devices of an instance refer to: those on its own member, or else those on any member.
+/// Devices taken from a copy's source may refer to volumes of another member.
 fn volumes<'a>(view: &'a StateView, instance: &Instance) -> Vec<(String, &'a CustomVolume)> {
     let owner = instance.placement.owner().map(|(node, _)| node);
     let mut all = Vec::new();
@@ -222,7 +239,7 @@ fn names<'a>(instance: &Instance, users: impl Iterator<Item = &'a Instance>) -> 
         }
     };
     let names: BTreeSet<String> = others.map(name).collect();
-    let more = (names.len() > NAMED).then(|| format!("{} more", names.len() - NAMED));
-    let names: Vec<String> = names.into_iter().take(NAMED).chain(more).collect();
+    let more = (names.len() > MAX_NAMED_INSTANCES).then(|| format!("{} more", names.len() - MAX_NAMED_INSTANCES));
+    let names: Vec<String> = names.into_iter().take(MAX_NAMED_INSTANCES).chain(more).collect();
     (!names.is_empty()).then(|| names.join(", "))
 }
