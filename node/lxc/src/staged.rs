@@ -331,7 +331,7 @@ fn lock_options() -> io::Result<()> {
 
 /// Reads a path as in fstab(5), or in the kernel's list of mounts.
 pub(crate) fn unescape(path: &str) -> String {
-    path.replace("\\011", "\t").replace("\\040", " ").replace("\\134", "\\")
+    path.replace("\\011", "\t").replace("\\012", "\n").replace("\\040", " ").replace("\\134", "\\")
 }
 
 /// Detaches all that is mounted at a place.

@@ -2,7 +2,7 @@
 //!
 //! ```text
 //!   as root, one thread    opens /dev/kvm, disks, taps, logs and sockets; then enters the jail          machine, jail
-//!   control (3 threads)    one request for each connection to descriptor 3                              control, protocol
+//!   control (4 threads)    one request for each connection to descriptor 3                              control, protocol
 //!   main                   reboots, power-off, pauses for a full disk                                   machine::life
 //!   CPU n/KVM              runs the guest; its port and memory accesses go to the devices               kvm, device::bus
 //!   one for each device    takes requests from its virtio queues; the serial port has one, too          device

@@ -39,7 +39,7 @@ impl BackupMetrics {
                 "basalt_backup_runs_total",
                 "Backups that this member has sent, or attempted to send, to targets.",
             )?,
-            failures: counter("basalt_backup_failures_total", "Those that failed.")?,
+            failures: counter("basalt_backup_failures_total", "Backups to targets that have failed.")?,
             bytes: counter("basalt_backup_stored_bytes_total", "Bytes that these backups occupy on the targets.")?,
             verified: gauge(
                 "basalt_backup_verified",

@@ -7,7 +7,7 @@
 //! Memory modules would need slots, could only be removed whole, and would count towards the balloon before the guest
 //! uses them. The device is also the same on every owner of a VM, however much the guest has taken.
 //!
-//! Emulated VMs have no headroom. When their memory is migrated or saved, QEMU 10 looks for dirty pages of the
+//! Emulated VMs have no memory headroom. When their memory is migrated or saved, QEMU 10 looks for dirty pages of the
 //! additional memory in the wrong place, and exits.
 //!
 //! VMs whose hardware was recorded without headroom have none.

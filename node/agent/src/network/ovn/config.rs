@@ -62,7 +62,7 @@ impl Ovn {
             wrong("integration_bridge", &integration_bridge, "not a valid interface name");
         }
         if let Some(chassis) = raw.chassis.as_ref().filter(|name| !is_chassis_name(name)) {
-            wrong("chassis", chassis, "must contain only letters, digits, '-', '_', '.' and ':'");
+            wrong("chassis", chassis, "not a name of letters, digits, '-', '_', '.' and ':'");
         }
         if let Some(kind) = raw.encap_type.as_ref().filter(|kind| !matches!(kind.as_str(), "geneve" | "vxlan")) {
             wrong("encap_type", kind, "neither geneve nor vxlan");

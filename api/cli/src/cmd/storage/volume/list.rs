@@ -77,7 +77,8 @@ async fn used(client: &Client, pool: &str, volume: &Volume) -> Result<Option<u64
     }
     let path = Path::volumes_of_kind(pool, &volume.kind).segment(&volume.name).segment("state");
     // Several members may have a volume of this name.
-    let owner = if volume.kind == CUSTOM { Some(volume.location.as_str()) } else { None };
+    let has_owner = volume.kind == CUSTOM && volume.location != NO_LOCATION;
+    let owner = if has_owner { Some(volume.location.as_str()) } else { None };
     let state: State = client.get(path.with("project", &volume.project).with_some("target", owner)).await?;
     Ok(state.usage.map(|usage| usage.used))
 }
