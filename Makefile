@@ -45,7 +45,7 @@ require = [ "$$(id -u)" = 0 ] || [ -n "$(SKIP)" ] || { tests/packages.sh run bui
     tests/packages.sh $(1) || [ -n "$(SKIP)" ] || \
         { echo "Install these, or skip the tests that need them with SKIP=1." >&2; exit 1; }
 
-.PHONY: help toolchain rust-toolchain demo demo-down web web-install web-tools screenshot deb test requirements check build lints suites random deep fuzz compat bench sim
+.PHONY: help toolchain rust-toolchain demo demo-down web web-install web-tools screenshot deb test requirements check clippy build lints suites random deep release-check fuzz compat bench sim
 .NOTPARALLEL:
 
 help:
@@ -67,11 +67,11 @@ demo: toolchain ## three members on this host, with containers, a VM and the web
 	@tests/packages.sh vm || true
 ifeq ($(INSTALLED),)
 	@echo "[2/3] Building Basalt without optimisation, so it is slower than the programs of make deb"
-	@# With a test program, cargo selects the same features as for `make test`, which then reuses the dependencies.
-	@$(COMPILER) tests/progress.sh 8 $(CARGO) build $(ALL) --bins --test suites
+	@# With a test program, cargo selects the same features as for `make test`, which then reuses the build.
+	$(CARGO) build $(ALL) --bins --test suites
 else
 	@echo "[2/3] Building the demo, which uses basaltd and basalt of $(INSTALLED)"
-	@tests/progress.sh 2 $(CARGO) build -p basalt-tests --bin demo
+	$(CARGO) build -p basalt-tests --bin demo
 endif
 	@echo "[3/3] Starting the cluster"
 	@BASALT_BIN_DIR=$(or $(INSTALLED),$(TARGET)/debug) $(TARGET)/debug/demo up $(TARGET)/demo
@@ -84,7 +84,7 @@ web: $(BASALT_WEB_DIR)/manifest.json ## the web console, in target/web
 # Directories are listed too, so that a deleted file counts as a change.
 $(BASALT_WEB_DIR)/manifest.json: $(shell find api/web -name node_modules -prune -o -print)
 	@tests/toolchain.sh node
-	@tests/npm.sh build
+	@$(MAKE) --silent web-tools
 	cd api/web && npm run --silent build
 
 web-install: web ## installs the web console for a basaltd in /usr/local/bin, or in PREFIX/bin (root)
@@ -92,9 +92,12 @@ web-install: web ## installs the web console for a basaltd in /usr/local/bin, or
 	install -d "$(DESTDIR)$(PREFIX)/share/basalt"
 	umask 022 && cp -r --no-preserve=mode $(BASALT_WEB_DIR) "$(DESTDIR)$(PREFIX)/share/basalt/web"
 
-web-tools: ## the npm packages for the checks and tests of the web console
+web-tools: api/web/node_modules/.package-lock.json ## the npm packages that build, check and test the web console
+
+# npm writes this record last, so an interrupted installation is repeated.
+api/web/node_modules/.package-lock.json: api/web/package-lock.json
 	@tests/toolchain.sh node
-	@tests/npm.sh dev
+	cd api/web && npm ci --loglevel=error --include=dev
 
 screenshot: web-tools web ## takes the picture of the web console in the README again, while `make demo` runs (root)
 	. $(TARGET)/demo/env && member='{"url": "'$$BASALT_API_node1'", "directory": "'$$BASALT_DIR_node1'"}' && \
@@ -105,24 +108,24 @@ deb: toolchain web ## the Debian packages basalt, basaltd and basalt-web, in tar
 	$(CARGO) build --release $(ALL) $(PROGRAMS)
 	node/debian/build.sh $(TARGET)/release $(BASALT_WEB_DIR) $(TARGET)/deb
 
-# Clippy compiles the workspace for the tests, which saves a separate pass over it and over all dependencies.
-test: export COMPILER := RUSTC_WORKSPACE_WRAPPER=$(CURDIR)/tests/rustc.sh
 test: toolchain ## installs what it needs, then runs the lints and the first tier of tests (root)
 	@$(call require,build deb)
 	@# The other packages and the lints use one core, so they run beside the build. The compiler's packages are final by now.
 	@printf '%s\n' build 'requirements lints' | xargs -L 1 -P 2 $(MAKE) --no-print-directory
-	@$(MAKE) --no-print-directory suites
-	$(COMPILER) tests/deep.py check
+	@$(MAKE) --no-print-directory clippy suites
+	tests/deep.py check
 
 requirements: toolchain
 	@$(call require,run build vm test)
 
-check: toolchain ## format, lints and type checks; lists the parts of `make deep` that are out of date
-	$(CARGO) clippy -q $(ALL) --all-targets --keep-going -- -D warnings
-	@$(MAKE) --no-print-directory lints
+check: toolchain clippy lints ## format, lints and type checks; lists the parts of `make deep` that are out of date
+
+# Unlike `-- -D warnings`, this setting shares the results with a plain `cargo clippy`.
+clippy: rust-toolchain
+	CARGO_BUILD_WARNINGS=deny $(CARGO) clippy -q $(ALL) --all-targets --keep-going
 
 build: rust-toolchain
-	$(COMPILER) $(CARGO) build -q $(ALL) --bins --tests --keep-going
+	$(CARGO) build -q $(ALL) --bins --tests --keep-going
 
 lints: toolchain web-tools
 	@$(need_git)
@@ -136,7 +139,7 @@ lints: toolchain web-tools
 suites: $(if $(SKIP),,toolchain) build ## the first tier of tests alone; ONLY='test(/^ovn::/)' takes a filter of nextest (root)
 	@$(MAKE) --silent web-tools web || [ -n "$(SKIP)" ]
 	@rm -rf "$(TARGET)/compat" "$(BASALT_SKIPPED)"
-	$(COMPILER) BASALT_BIN_DIR=$(TARGET)/debug $(CARGO) nextest run $(ALL) $(if $(ONLY),-E '$(ONLY)')
+	BASALT_BIN_DIR=$(TARGET)/debug $(CARGO) nextest run $(ALL) $(if $(ONLY),-E '$(ONLY)')
 	@[ ! -s $(BASALT_SKIPPED) ] || sort -u $(BASALT_SKIPPED)
 	$(TARGET)/debug/compat check
 
@@ -148,8 +151,11 @@ deep: toolchain ## the second tier of tests: PART='name...', PART=all, or the pa
 	@$(need_git)
 	$(CARGO) build -q $(ALL) --bins --tests
 	@# Release programs, as emulated hosts and the repetitions are bound by CPU time.
-	@tests/progress.sh 15 $(CARGO) build --release $(ALL) $(PROGRAMS)
+	$(CARGO) build --release $(ALL) $(PROGRAMS)
 	@$(new_seed); BASALT_BIN_DIR=$(TARGET)/release tests/deep.py run $(PART)
+
+release-check: ## the parts of `make deep` that a release must pass on one commit; an interrupted run resumes (root)
+	@$(MAKE) --no-print-directory deep PART=release
 
 fuzz: rust-toolchain ## any input against the devices of microVMs and the storage parsers, each for ten minutes or SECONDS=n; needs `cargo install --locked cargo-fuzz`
 	@# Without a sanitizer, the stable compiler will do.
@@ -168,6 +174,6 @@ bench: toolchain ## measures Basalt beside bare LXC, etcd and Incus, and writes 
 	tests/packages.sh run build ovn bench
 	@# Where these are not available, VMs are skipped.
 	tests/packages.sh vm || true
-	@tests/progress.sh 17 $(CARGO) build --release $(ALL) $(PROGRAMS) --bin bench
+	$(CARGO) build --release $(ALL) $(PROGRAMS) --bin bench
 	@# The parts that have succeeded are written even if another one fails.
 	BASALT_BIN_DIR=$(TARGET)/release $(TARGET)/release/bench $(ONLY); status=$$?; tests/bench/summary.py write && exit $$status
