@@ -3,6 +3,7 @@
 
 deep.py run [PART...] runs these parts; by default, the one that is most out of date
 deep.py run all       runs the parts that have not passed on this commit
+deep.py run release   does the same for the parts that a release needs
 deep.py stale         lists the parts whose directories have changed since they last passed
 deep.py write         updates both pages after a change of deep.toml
 deep.py check         fails unless every ignored test belongs to a part
@@ -181,14 +182,15 @@ def run_several(selected: list[Part], parts: list[Part]) -> str | int:
     return f"Not passed: {' '.join(failed)}" if failed else 0
 
 
-def run_remaining(parts: list[Part]) -> str | int:
+def run_remaining(required: list[Part], parts: list[Part]) -> str | int:
     commit, changes = revision()
     if changes:
         return "The work tree has uncommitted changes. Commit them, so that all parts run on one commit."
     records = read_records()
     done = [name for name, record in records.items() if record.commit == commit and record.last_run.endswith("passed")]
-    print(f"== {len(done)} of {len(parts)} parts have passed on {commit}", flush=True)
-    return run_several([part for part in parts if part.name not in done], parts)
+    remaining = [part for part in required if part.name not in done]
+    print(f"== {len(required) - len(remaining)} of {len(required)} parts have passed on {commit}", flush=True)
+    return run_several(remaining, parts)
 
 
 def check(parts: list[Part], subprocesses: str) -> list[str]:
@@ -196,6 +198,8 @@ def check(parts: list[Part], subprocesses: str) -> list[str]:
     orphans = ignored_tests("not (" + " | ".join(f"({tests})" for tests in [subprocesses, *filtersets]) + ")")
     errors = [f"no part in tests/deep.toml runs {test}" for test in orphans]
     errors += [f"{p.name}: {path} does not exist" for p in parts for path in p.covers if not (ROOT / path).exists()]
+    names = {part.name for part in parts}
+    errors += [f"the release set has an unknown part {name}" for name in CONFIG["release"] if name not in names]
     outdated = [page for page, text in render(parts, read_records()).items() if page.read_text() != text]
     errors += [f"{page.relative_to(ROOT)} is out of date: run tests/deep.py write" for page in outdated]
     return errors
@@ -210,7 +214,9 @@ def main() -> str | int:
             due = stale(parts, records) or sorted(parts, key=lambda part: last_tried(part, records))
             return run_several(due[:1], parts)
         case ["run", "all"]:
-            return run_remaining(parts)
+            return run_remaining(parts, parts)
+        case ["run", "release"]:
+            return run_remaining([by_name[name] for name in CONFIG["release"]], parts)
         case ["run", *names]:
             if unknown := [name for name in names if name not in by_name]:
                 return f"there is no part {unknown[0]}; the parts are: {' '.join(by_name)}"
