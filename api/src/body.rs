@@ -1,12 +1,13 @@
 //! Reads request bodies, with limits on size and time.
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use axum::body::{Body, BodyDataStream};
 use axum::extract::Request;
 use bytes::Bytes;
 use futures_util::StreamExt;
+use parking_lot::Mutex;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 
@@ -116,12 +117,12 @@ impl HeldRequest {
     }
 
     pub(crate) fn take(&self) -> Result<Request, Error> {
-        let request = self.0.lock().unwrap_or_else(PoisonError::into_inner).take();
+        let request = self.0.lock().take();
         request.ok_or_else(|| Error::Internal("the request was already consumed".into()))
     }
 
     pub(crate) fn put(&self, request: Request) {
-        *self.0.lock().unwrap_or_else(PoisonError::into_inner) = Some(request);
+        *self.0.lock() = Some(request);
     }
 
     /// Returns a body of at most [`MAX_JSON`] bytes, and leaves a copy in the request.

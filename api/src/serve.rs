@@ -17,7 +17,7 @@ pub mod tls;
 
 use std::convert::Infallible;
 use std::net::{IpAddr, SocketAddr};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use arc_swap::{ArcSwap, ArcSwapOption};
@@ -33,6 +33,7 @@ use hyper::service::service_fn;
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use nix::sys::socket::setsockopt;
 use nix::sys::socket::sockopt::SndBufForce;
+use parking_lot::Mutex;
 use rustls::ServerConfig;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpListener, TcpStream, UnixListener};
@@ -180,7 +181,7 @@ struct LastUser(Mutex<Option<(u32, Instant, Origin)>>);
 impl LastUser {
     /// Returns the origin of a caller. A user who is renamed keeps the old name for [`USER_NAME_CACHE_TIME`].
     fn origin(&self, uid: u32) -> Origin {
-        let last = || self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let last = || self.0.lock();
         if let Some((known, at, origin)) = &*last()
             && *known == uid
             && at.elapsed() < USER_NAME_CACHE_TIME

@@ -10,7 +10,6 @@ use std::collections::BTreeMap;
 use std::fs::File;
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
-use std::sync::{MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use basalt_model::InstanceId;
@@ -40,42 +39,38 @@ impl Timeline {
 }
 
 impl Downtimes {
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<InstanceId, Timeline>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Records that the source is about to stop or pause the guest.
     pub(super) fn begin(&self, id: InstanceId) {
-        self.lock().insert(id, Timeline { begun: Instant::now(), down: None, copied: None });
+        self.0.lock().insert(id, Timeline { begun: Instant::now(), down: None, copied: None });
     }
 
     /// Records that the source has stopped the guest.
     pub(super) fn down(&self, id: InstanceId) {
-        if let Some(timeline) = self.lock().get_mut(&id) {
+        if let Some(timeline) = self.0.lock().get_mut(&id) {
             timeline.down = Some(Instant::now());
         }
     }
 
     /// Records that the guest's last changes have arrived.
     pub(super) fn copied(&self, id: InstanceId) {
-        if let Some(timeline) = self.lock().get_mut(&id) {
+        if let Some(timeline) = self.0.lock().get_mut(&id) {
             timeline.copied = Some(Instant::now());
         }
     }
 
     /// Discards the measurement, because the move has failed or the guest had stopped by itself.
     pub(super) fn forget(&self, id: InstanceId) {
-        self.lock().remove(&id);
+        self.0.lock().remove(&id);
     }
 
     /// Whether a guest that has just been moved here is still down.
     pub fn lasts(&self, id: InstanceId) -> bool {
-        self.lock().contains_key(&id)
+        self.0.lock().contains_key(&id)
     }
 
     /// Records that the guest is running, either after a start that began at `start` or because it has resumed.
     pub fn end(&self, ctx: &Context, instance: &Instance, start: Option<Instant>) {
-        let moved = self.lock().remove(&instance.id);
+        let moved = self.0.lock().remove(&instance.id);
         let id = instance.id;
         let pools = &ctx.pools;
         if let Some(moved) = moved {

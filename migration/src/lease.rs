@@ -9,12 +9,12 @@
 pub mod guard;
 pub mod rules;
 
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use basalt_model::port::Standing;
 use basalt_model::{NodeId, Version};
 use basalt_runtime::host_info;
+use parking_lot::{Mutex, MutexGuard};
 
 use crate::lease::rules::{Grant, Grants, Lease, Permission};
 
@@ -33,11 +33,7 @@ impl Default for Leases {
 
 impl Leases {
     pub fn grants(&self) -> MutexGuard<'_, Grants> {
-        self.grants.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    fn own(&self) -> MutexGuard<'_, Lease> {
-        self.own.lock().unwrap_or_else(PoisonError::into_inner)
+        self.grants.lock()
     }
 
     /// Whether the leader has renewed this member's lease in time.
@@ -56,22 +52,22 @@ impl Leases {
 
     /// Renews this member's lease. `asked` is the host's uptime when the lease was requested.
     pub fn renew(&self, grant: Grant, asked: Duration) {
-        self.own().renew(grant, asked);
+        self.own.lock().renew(grant, asked);
     }
 
     /// Assumes a short lease, for a new agent that does not know when its last lease ends. No guest starts under it.
     pub(crate) fn assume(&self, limit: Duration) {
         let lease_ms = u64::try_from(limit.as_millis()).unwrap_or(0);
-        self.own().renew(Grant { lease_ms, length_ms: lease_ms, version: Version(u64::MAX) }, host_info::uptime());
+        self.own.lock().renew(Grant { lease_ms, length_ms: lease_ms, version: Version(u64::MAX) }, host_info::uptime());
     }
 
     /// What this member may do now with guests that others may take over.
     pub(crate) fn permission(&self) -> Permission {
-        self.own().permission(host_info::uptime())
+        self.own.lock().permission(host_info::uptime())
     }
 
     /// Returns the host uptime at which the guarded guests must be dead.
     pub(crate) fn killed_at(&self) -> Option<Duration> {
-        self.own().killed_at()
+        self.own.lock().killed_at()
     }
 }

@@ -5,9 +5,10 @@ use basalt_driver::ByteStream;
 use basalt_model::{Epoch, InstanceId};
 use std::collections::BTreeMap;
 use std::collections::BTreeSet;
-use std::sync::Mutex;
 use std::sync::atomic::AtomicBool;
 use std::time::Instant;
+
+use parking_lot::Mutex;
 
 /// Guests that are being moved here, from the moment they must stop on their source members.
 #[derive(Debug, Default)]

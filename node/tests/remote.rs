@@ -3,8 +3,8 @@
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex};
 
 use basalt_model::command::ClusterCommand;
 use basalt_model::image::{Format, Image, Protocol, UpdateSource};
@@ -15,6 +15,7 @@ use basalt_port::remote::{Offer, PushTarget, RemoteImage, Remotes, ServerPolicy}
 use basalt_raft::testing::LocalCluster;
 use basalt_remote::NodeRemotes;
 use basalt_storage::image::ImageStore;
+use parking_lot::Mutex;
 use sha2::{Digest, Sha256};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
@@ -123,7 +124,7 @@ impl Server {
                     count.fetch_add(1, Ordering::SeqCst);
                     let head = String::from_utf8(head).unwrap();
                     let path = head.split(' ').nth(1).unwrap().to_owned();
-                    let answer = table.lock().unwrap().get(&path).cloned().unwrap_or(Answer::Code(404));
+                    let answer = table.lock().get(&path).cloned().unwrap_or(Answer::Code(404));
                     let _ = write(&mut stream, answer, head.starts_with("HEAD")).await;
                     let _ = stream.shutdown().await;
                 }));
@@ -137,7 +138,7 @@ impl Server {
     }
 
     fn put(&self, path: &str, answer: Answer) {
-        self.answers.lock().unwrap().insert(path.to_owned(), answer);
+        self.answers.lock().insert(path.to_owned(), answer);
     }
 
     /// Serves a split image as `tiny`, and returns its fingerprint.
@@ -276,11 +277,11 @@ async fn simplestreams_whole_and_verified() {
     let offer = host.remotes.look(&tiny(&server)).await.unwrap();
     assert_eq!(offer.fingerprint.as_ref().unwrap().as_str(), fingerprint);
     assert_eq!(offer.properties["serial"], "1");
-    let facts = host.remotes.pull(&tiny(&server), &offer, &|text| reported.lock().unwrap().push(text)).await.unwrap();
+    let facts = host.remotes.pull(&tiny(&server), &offer, &|text| reported.lock().push(text)).await.unwrap();
     assert_eq!((facts.fingerprint.as_str(), facts.format), (fingerprint.as_str(), Format::Split));
     assert_eq!(facts.properties["os"], "Tiny");
     assert_eq!(host.files(), [fingerprint.clone(), format!("{fingerprint}.rootfs")]);
-    let reported = reported.into_inner().unwrap();
+    let reported = reported.into_inner();
     assert!(
         reported.iter().any(|t| t.starts_with("metadata: 100% ("))
             && reported.iter().any(|t| t.starts_with("rootfs: 100% (")),
@@ -315,7 +316,7 @@ async fn tunnel(mut client: TcpStream, port: u16, heads: Arc<Mutex<Vec<String>>>
     if !head.contains("Proxy-Authorization: Basic bWU6cGFzcyB3b3Jk\r\n") {
         return client.write_all(b"HTTP/1.1 407 Who?\r\nContent-Length: 4\r\n\r\nWho?").await.unwrap();
     }
-    heads.lock().unwrap().push(head);
+    heads.lock().push(head);
     client.write_all(b"HTTP/1.1 200 Connected\r\n\r\n").await.unwrap();
     let mut server = TcpStream::connect(("127.0.0.1", port)).await.unwrap();
     // The client may close the connection first.
@@ -336,7 +337,7 @@ async fn image_servers_are_reached_through_the_proxy() {
     host.set("core.proxy_https", &format!("http://me:pass%20word@127.0.0.1:{port}"));
     host.pull(&far).await.unwrap();
     assert_eq!(host.files(), [fingerprint.clone(), format!("{fingerprint}.rootfs")]);
-    let through = requests.lock().unwrap().clone();
+    let through = requests.lock().clone();
     assert!(through.iter().all(|head| head.starts_with("CONNECT images.invalid:443 HTTP/1.1\r\n")), "{through:?}");
     // The local host needs no proxy.
     host.remotes.look(&tiny(&server)).await.unwrap();
@@ -345,7 +346,7 @@ async fn image_servers_are_reached_through_the_proxy() {
     let near = wanted(Protocol::Simplestreams, &format!("https://0x7f000001:{}", server.port), "tiny");
     let error = host.remotes.look(&near).await.unwrap_err().to_string();
     assert!(error.contains("loopback"), "{error}");
-    assert_eq!(requests.lock().unwrap().len(), through.len());
+    assert_eq!(requests.lock().len(), through.len());
 }
 
 #[tokio::test]

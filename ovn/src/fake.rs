@@ -6,9 +6,10 @@ mod commit;
 mod execute;
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use async_trait::async_trait;
+use parking_lot::Mutex;
 use tokio::sync::watch;
 use uuid::Uuid;
 
@@ -58,7 +59,7 @@ impl FakeNorthbound {
     /// # Errors
     /// The reason for the refusal, worded as in the real database.
     pub fn apply(&self, operations: &[Operation]) -> Result<Vec<OpResult>, String> {
-        let mut inner = self.lock();
+        let mut inner = self.inner.lock();
         let mut work = inner.tables.clone();
         let mut next = inner.next;
         let results = execute::run(&mut work, &mut next, operations)?;
@@ -76,12 +77,12 @@ impl FakeNorthbound {
 
     /// All rows, including those of others.
     pub fn tables(&self) -> Tables {
-        self.lock().tables.clone()
+        self.inner.lock().tables.clone()
     }
 
     /// Changes rows directly, as another client would. Unreferenced rows are deleted; an invalid result is discarded.
     pub fn damage(&self, by: impl FnOnce(&mut Tables)) -> Result<(), String> {
-        let mut inner = self.lock();
+        let mut inner = self.inner.lock();
         let mut work = inner.tables.clone();
         by(&mut work);
         commit::commit(&mut work)?;
@@ -93,17 +94,13 @@ impl FakeNorthbound {
 
     /// Changes how the database responds from now on.
     pub fn set_availability(&self, availability: Availability) {
-        self.lock().availability = availability;
+        self.inner.lock().availability = availability;
         self.version.send_modify(|version| *version += 1);
     }
 
     /// The number of transactions applied so far.
     pub fn transactions(&self) -> u64 {
-        self.lock().transactions
-    }
-
-    fn lock(&self) -> MutexGuard<'_, Inner> {
-        self.inner.lock().unwrap_or_else(PoisonError::into_inner)
+        self.inner.lock().transactions
     }
 }
 
@@ -130,7 +127,7 @@ fn refused(why: String) -> Error {
 #[async_trait]
 impl Northbound for FakeNorthbound {
     fn snapshot(&self) -> Result<Snapshot, Error> {
-        let inner = self.lock();
+        let inner = self.inner.lock();
         let version = *self.version.borrow();
         match inner.availability {
             Availability::Down => Err(unreachable()),
@@ -141,7 +138,7 @@ impl Northbound for FakeNorthbound {
     }
 
     async fn transact(&self, _: &Snapshot, operations: Vec<Operation>) -> Result<Vec<OpResult>, Error> {
-        let availability = self.lock().availability;
+        let availability = self.inner.lock().availability;
         match availability {
             Availability::Down => Err(unreachable()),
             Availability::Up => self.apply(&operations).map_err(refused),
@@ -154,7 +151,7 @@ impl Northbound for FakeNorthbound {
 
     async fn changed(&self, version: Option<u64>) {
         // The sender lives in `self`, so the channel cannot close while we wait.
-        let down = || self.lock().availability == Availability::Down;
+        let down = || self.inner.lock().availability == Availability::Down;
         let _ = self.version.subscribe().wait_for(|now| (!down()).then_some(*now) != version).await;
     }
 }

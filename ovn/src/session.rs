@@ -17,10 +17,11 @@ mod tls;
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use basalt_runtime::Task;
+use parking_lot::Mutex;
 use tokio::sync::{Notify, mpsc, watch};
 use uuid::Uuid;
 
@@ -205,7 +206,7 @@ impl Session {
     pub(crate) fn add_feed(&self, tables: Vec<MonitorTable>) -> Arc<Feed> {
         let shared = &self.inner.shared;
         let feed = Arc::new(Feed::new(shared.next_feed.fetch_add(1, Ordering::Relaxed), tables));
-        shared.feeds().insert(feed.id(), Arc::downgrade(&feed));
+        shared.feeds.lock().insert(feed.id(), Arc::downgrade(&feed));
         shared.wake.notify_one();
         feed
     }
@@ -268,16 +269,5 @@ impl Session {
 
     fn refused(&self, refusal: Refusal) -> Error {
         Error::Refused { database: self.database().to_owned(), refusal: Box::new(refusal) }
-    }
-}
-
-impl Shared {
-    fn feeds(&self) -> std::sync::MutexGuard<'_, BTreeMap<u64, Weak<Feed>>> {
-        // Each statement leaves the map consistent, so it is sound after a panic.
-        self.feeds.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    fn newest(&self) -> std::sync::MutexGuard<'_, Option<LogIndex>> {
-        self.newest.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

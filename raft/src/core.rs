@@ -17,14 +17,15 @@ mod timeouts;
 
 use std::collections::BTreeSet;
 use std::path::PathBuf;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 use basalt_model::{NodeId, StateView, Version};
 use openraft::Config;
 use openraft::async_runtime::{Instant as _, WatchReceiver};
 use openraft::errors::ForwardReason;
+use parking_lot::Mutex;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 use tonic::Status;
@@ -167,7 +168,7 @@ impl Core {
 
     /// When a leader was last heard.
     fn leader_contact(&self) -> Option<Instant> {
-        *self.leader_contact.lock().unwrap_or_else(PoisonError::into_inner)
+        *self.leader_contact.lock()
     }
 
     fn leader_is_silent(&self) -> bool {

@@ -15,7 +15,7 @@ mod removal;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{DirBuilder, File};
 use std::os::unix::fs::DirBuilderExt;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
@@ -25,6 +25,7 @@ use basalt_model::{Applied, Cluster, Command, Fingerprint, NodeId, ProposeError,
 use basalt_runtime::{OnExit, Supervisor, block_in_place};
 use futures_util::future::BoxFuture;
 use openraft::impls::BasicNode;
+use parking_lot::Mutex;
 use tokio::sync::watch;
 use tracing::{info, warn};
 
@@ -156,7 +157,7 @@ impl RaftCluster {
         if let Some(rotated) = self.rotated.load_full() {
             return Some(rotated);
         }
-        match &*self.state() {
+        match &*self.state.lock() {
             State::Fresh => None,
             State::Running(core) => Some(Arc::clone(&core.identity)),
             State::Stopped(identity, _) => Some(Arc::clone(identity)),
@@ -229,7 +230,7 @@ impl RaftCluster {
 
     /// The core, or the error with which requests are refused without one.
     pub(crate) fn core(&self) -> Result<Arc<Core>, ProposeError> {
-        match &*self.state() {
+        match &*self.state.lock() {
             State::Fresh => Err(ProposeError::NoLeader(NOT_INITIALISED.into())),
             State::Running(core) => Ok(Arc::clone(core)),
             State::Stopped(_, refusal) => Err(refusal.clone()),
@@ -242,11 +243,6 @@ impl RaftCluster {
 
     pub(crate) fn views(&self) -> watch::Receiver<StateView> {
         self.published.state.view.subscribe()
-    }
-
-    fn state(&self) -> std::sync::MutexGuard<'_, State> {
-        // A panic cannot leave the enum half changed.
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     fn must_be_fresh(&self) -> Result<(), Error> {
@@ -271,7 +267,7 @@ impl RaftCluster {
     async fn start_core(self: &Arc<Self>, identity: NodeIdentity) -> Result<Arc<Core>, Error> {
         let identity = self.rotated.load_full().map_or(identity, Arc::unwrap_or_clone);
         let core = Core::start(&self.options, identity, &self.published, &self.metrics).await?;
-        *self.state() = State::Running(Arc::clone(&core));
+        *self.state.lock() = State::Running(Arc::clone(&core));
         let tasks = &self.supervisor;
         let this: Arc<dyn Cluster> = Arc::clone(self) as _;
         let leader_tasks = LeaderTasks { cluster: this, core: Arc::clone(&core), interval: self.options.reconcile };
@@ -284,7 +280,7 @@ impl RaftCluster {
 
     /// Stops the core, if there is one, and enters the state `next`.
     async fn stop(&self, next: State) {
-        let previous = std::mem::replace(&mut *self.state(), next);
+        let previous = std::mem::replace(&mut *self.state.lock(), next);
         match previous {
             State::Running(core) => core.stop().await,
             State::Fresh | State::Stopped(..) => {}

@@ -6,8 +6,9 @@ use async_trait::async_trait;
 use basalt_model::command::Init;
 use basalt_model::port::Standing;
 use basalt_model::{Applied, Cluster, ClusterState, Command, NodeId, ProposeError, ReadError, StateView, Version};
+use parking_lot::Mutex;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
 use tokio::sync::watch;
 
 /// Same apply, no consensus: for tests of code that uses the `Cluster` port, and for the simulation.
@@ -47,7 +48,7 @@ impl LocalCluster {
 
     /// Lets the replica of this member lag behind: until this is called with `None`, it shows an old state.
     pub fn lag(&self, old: Option<StateView>) {
-        *self.old.lock().unwrap_or_else(PoisonError::into_inner) = old;
+        *self.old.lock() = old;
     }
 
     /// Without a quorum, proposals and linearizable reads fail.
@@ -63,11 +64,11 @@ impl LocalCluster {
     /// Makes the next proposal that matches the predicate fail without effect, as when the leader changes at that
     /// moment. Several failures are used in order.
     pub fn fail_next(&self, predicate: fn(&Command) -> bool, error: ProposeError) {
-        self.failures.lock().unwrap_or_else(PoisonError::into_inner).push((predicate, error));
+        self.failures.lock().push((predicate, error));
     }
 
     fn take_failure(&self, command: &Command) -> Result<(), ProposeError> {
-        let mut failures = self.failures.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut failures = self.failures.lock();
         let next = failures.iter().position(|(predicate, _)| predicate(command));
         next.map_or(Ok(()), |next| Err(failures.remove(next).1))
     }
@@ -108,7 +109,7 @@ impl Cluster for LocalCluster {
     }
 
     fn view(&self) -> StateView {
-        let old = self.old.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        let old = self.old.lock().clone();
         old.unwrap_or_else(|| self.view.borrow().clone())
     }
 

@@ -2,7 +2,9 @@
 //! final, visible change must not come after what the caller does next, so it is only made while that future exists.
 
 use std::io;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
+
+use parking_lot::Mutex;
 
 use crate::Error;
 
@@ -28,7 +30,7 @@ impl Cancellation {
 
     /// Makes a short final change, unless the step was cancelled.
     pub(crate) fn commit<T>(&self, act: impl FnOnce() -> Result<T, Error>) -> Result<T, Error> {
-        let cancelled = self.cancelled.lock().unwrap_or_else(PoisonError::into_inner);
+        let cancelled = self.cancelled.lock();
         if *cancelled {
             Err(Error::Busy { what: "volume".into(), why: "the operation was cancelled".into() })
         } else {
@@ -39,7 +41,7 @@ impl Cancellation {
 
 impl Drop for CancelOnDrop {
     fn drop(&mut self) {
-        *self.0.cancelled.lock().unwrap_or_else(PoisonError::into_inner) = true;
+        *self.0.cancelled.lock() = true;
     }
 }
 

@@ -9,11 +9,12 @@ mod streams;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use async_trait::async_trait;
 use basalt_model::pool::PoolKind;
 use basalt_model::{Epoch, Fingerprint, SnapshotId, VolumeId};
+use parking_lot::{Mutex, MutexGuard};
 
 use crate::dir::make_empty;
 use crate::image::ImageFiles;
@@ -63,15 +64,11 @@ impl FakeStore {
     /// Makes the next call of `method` fail with this kind, without any effect. The method has its name in the port,
     /// with `_image` appended for images. Several faults are used in order.
     pub fn fail_next(&self, method: &'static str, kind: ErrorKind) {
-        self.lock().faults.push_back((method, kind));
-    }
-
-    fn lock(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock().faults.push_back((method, kind));
     }
 
     fn enter(&self, method: &'static str) -> Result<MutexGuard<'_, State>, Error> {
-        let mut state = self.lock();
+        let mut state = self.state.lock();
         let planted = state.faults.iter().position(|(name, _)| *name == method).and_then(|at| state.faults.remove(at));
         match planted {
             None => Ok(state),

@@ -89,11 +89,11 @@ pub(crate) struct ZfsStore {
     /// Locked for reading to create clones, for writing to move or remove datasets without clones.
     origins: Arc<RwLock<()>>,
     /// Volumes with an unfinished change of an earlier call.
-    unfinished: Arc<std::sync::Mutex<BTreeSet<VolumeId>>>,
+    unfinished: Arc<parking_lot::Mutex<BTreeSet<VolumeId>>>,
     /// Held while a volume's dataset is exchanged for another one.
     exchanging: Arc<Mutex<()>>,
     /// Datasets of views that are no longer used and can be destroyed.
-    released: Arc<std::sync::Mutex<Vec<Dataset>>>,
+    released: Arc<parking_lot::Mutex<Vec<Dataset>>>,
     /// Only one image is unpacked at a time; others can be cloned meanwhile.
     unpacking: Arc<Mutex<()>>,
     /// Set while the pool is known to have no bases, which saves listing its snapshots.

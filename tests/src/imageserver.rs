@@ -6,11 +6,12 @@ use std::fs::File;
 use std::io::{Read, Write};
 use std::net::{IpAddr, TcpListener, TcpStream};
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex};
 
 use anyhow::{Context, Result};
 use nix::sched::{CloneFlags, setns};
+use parking_lot::Mutex;
 use rustls::pki_types::PrivateKeyDer;
 use sha2::{Digest, Sha256};
 
@@ -112,12 +113,12 @@ impl ImageServer {
 
     /// Adds a file, or replaces it.
     pub fn put(&self, path: &str, content: Vec<u8>) {
-        self.files.lock().expect("no thread panics while it holds it").insert(path.to_owned(), Arc::new(content));
+        self.files.lock().insert(path.to_owned(), Arc::new(content));
     }
 
     /// How often a file was requested.
     pub fn served(&self, path: &str) -> usize {
-        self.served.lock().expect("no thread panics while it holds it").get(path).copied().unwrap_or(0)
+        self.served.lock().get(path).copied().unwrap_or(0)
     }
 
     /// Publishes a version of the image `tiny`, the newest if its serial sorts last. Returns its fingerprint.
@@ -189,9 +190,9 @@ fn respond(
     let mut words = head.split(' ');
     let method = words.next().unwrap_or_default();
     let path = words.next().unwrap_or_default();
-    let found = files.lock().expect("no thread panics while it holds it").get(path).cloned();
+    let found = files.lock().get(path).cloned();
     if method == "GET" {
-        *served.lock().expect("no thread panics while it holds it").entry(path.to_owned()).or_default() += 1;
+        *served.lock().entry(path.to_owned()).or_default() += 1;
     }
     let (status, content) = match &found {
         Some(content) => ("200 OK", content.as_slice()),

@@ -4,12 +4,13 @@
 //! write is *unknown*, never *absent*: the key may hold either value afterwards. An acknowledged value must never be
 //! lost: no read may return a smaller number than the last one acknowledged.
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail};
+use parking_lot::Mutex;
 use serde_json::json;
 
 use crate::api::Api;
@@ -61,13 +62,13 @@ impl Load {
                 let mut at = writer;
                 while !stop.load(Ordering::Relaxed) {
                     let number = {
-                        let mut all = known.lock().expect("no writer panics with the lock");
+                        let mut all = known.lock();
                         all[writer].sent += 1;
                         all[writer].sent
                     };
                     let body = json!({"config": {key(writer): number.to_string()}});
                     if apis[at % apis.len()].run("PATCH", &path, &body).is_ok() {
-                        known.lock().expect("no writer panics with the lock")[writer].acknowledged = number;
+                        known.lock()[writer].acknowledged = number;
                         good.fetch_add(1, Ordering::Relaxed);
                     } else {
                         bad.fetch_add(1, Ordering::Relaxed);
@@ -107,7 +108,7 @@ impl Load {
     /// # Errors
     /// If an acknowledged write is missing.
     pub fn check(&self, api: &Api, within: Duration) -> Result<()> {
-        let before = self.known.lock().expect("no writer panics with the lock").clone();
+        let before = self.known.lock().clone();
         let path = format!("/1.0/instances/{}", self.instance);
         wait::until_true("every acknowledged write", within, || {
             let config = api.get(&path)?["config"].take();
@@ -131,7 +132,7 @@ impl Load {
         self.end();
         self.check(api, Duration::from_secs(20))?;
         let config = api.get(&format!("/1.0/instances/{}", self.instance))?["config"].take();
-        for (writer, known) in self.known.lock().expect("writers have ended").iter().enumerate() {
+        for (writer, known) in self.known.lock().iter().enumerate() {
             let found: u64 = config[key(writer)].as_str().unwrap_or("0").parse()?;
             if found > known.sent {
                 bail!("{} is {found}, but only {} was ever sent", key(writer), known.sent);

@@ -4,10 +4,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{Read, Write};
 use std::net::{IpAddr, TcpStream};
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
+use parking_lot::Mutex;
 
 use crate::imageserver::{Authority, listen};
 use crate::wait;
@@ -70,44 +71,36 @@ impl S3Store {
         Ok(store)
     }
 
-    fn state(&self) -> MutexGuard<'_, State> {
-        lock(&self.state)
-    }
-
     /// Names of all objects.
     pub fn names(&self) -> Vec<String> {
-        self.state().objects.keys().cloned().collect()
+        self.state.lock().objects.keys().cloned().collect()
     }
 
     /// The numbers of connections and requests so far.
     pub fn traffic(&self) -> (usize, usize) {
-        let state = self.state();
+        let state = self.state.lock();
         (state.connections, state.requests.len())
     }
 
     /// Limits the number of objects.
     pub fn set_capacity(&self, objects: Option<usize>) {
-        self.state().capacity = objects;
+        self.state.lock().capacity = objects;
     }
 
     /// Refuses one upload with each status and code.
     pub fn refuse_uploads(&self, refusals: &[(&'static str, &'static str)]) {
-        self.state().refusals = refusals.to_vec();
+        self.state.lock().refusals = refusals.to_vec();
     }
 
     /// Answers uploads and downloads of objects named `first` only once the same request for `second` has arrived.
     pub fn stall(&self, first: &'static str, second: &'static str) {
-        self.state().stalled = Some((first, second));
+        self.state.lock().stalled = Some((first, second));
     }
 
     /// Applies the next changes without replying.
     pub fn lose_replies(&self, count: usize) {
-        self.state().lost = count;
+        self.state.lock().lost = count;
     }
-}
-
-fn lock(state: &Mutex<State>) -> MutexGuard<'_, State> {
-    state.lock().expect("no thread panics while it holds it")
 }
 
 fn refusal((status, code): (&'static str, &str)) -> Option<(&'static str, Vec<u8>)> {
@@ -117,19 +110,19 @@ fn refusal((status, code): (&'static str, &str)) -> Option<(&'static str, Vec<u8
 fn respond(config: &Arc<rustls::ServerConfig>, tcp: TcpStream, state: &Mutex<State>) -> Result<()> {
     tcp.set_nodelay(true)?;
     let mut stream = rustls::StreamOwned::new(rustls::ServerConnection::new(config.clone())?, tcp);
-    lock(state).connections += 1;
+    state.lock().connections += 1;
     loop {
         let request = read(&mut stream)?;
-        lock(state).requests.push((request.method.clone(), request.path.clone()));
+        state.lock().requests.push((request.method.clone(), request.path.clone()));
         let is_released = || {
-            let state = lock(state);
+            let state = state.lock();
             let has_seen =
                 |name| state.requests.iter().any(|(method, path)| *method == request.method && path.ends_with(name));
             Ok(request.method == "DELETE"
                 || state.stalled.is_none_or(|(first, second)| !request.path.ends_with(first) || has_seen(second)))
         };
         let answer = match wait::until_true("a concurrent request", Duration::from_secs(25), is_released) {
-            Ok(()) => answer(&request, &mut lock(state)),
+            Ok(()) => answer(&request, &mut state.lock()),
             Err(_) => refusal(("400 Bad Request", "NoConcurrentRequest")),
         };
         let Some((status, content)) = answer else { return Ok(()) };

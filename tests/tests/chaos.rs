@@ -9,8 +9,8 @@ mod copies;
 mod quorum;
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
@@ -19,6 +19,7 @@ use basalt_tests::api::Api;
 use basalt_tests::load::Load;
 use basalt_tests::testbed::{Cut, Node, Options, Testbed};
 use basalt_tests::{census, facility, image, require, wait};
+use parking_lot::Mutex;
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 use serde_json::{Value, json};
@@ -237,11 +238,11 @@ impl Churn {
                     continue;
                 }
                 made.fetch_add(1, Ordering::Relaxed);
-                known.lock().unwrap().insert(name.clone(), (false, false));
+                known.lock().insert(name.clone(), (false, false));
                 if number % KEEP_EVERY != 0 {
-                    known.lock().unwrap().insert(name.clone(), (true, false));
+                    known.lock().insert(name.clone(), (true, false));
                     let gone = apis[(number + 1) % apis.len()].delete(&name).is_ok();
-                    known.lock().unwrap().insert(name, (true, gone));
+                    known.lock().insert(name, (true, gone));
                 }
             }
         }));
@@ -252,7 +253,7 @@ impl Churn {
     fn finish(mut self, bed: &Testbed) -> Result<()> {
         self.end();
         let api = bed.leader()?.api();
-        let known = self.known.lock().unwrap().clone();
+        let known = self.known.lock().clone();
         // A replica may lag for a moment, even the leader's; what is lost stays lost.
         let names = wait::until("acknowledged changes are in effect", 30 * SECOND, || {
             let all = api.instances()?;

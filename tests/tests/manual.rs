@@ -9,10 +9,10 @@ mod session;
 
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output};
-use std::sync::Mutex;
 use std::time::Instant;
 
 use basalt_tests::{facility, require, testbed};
+use parking_lot::Mutex;
 
 use plan::{Feature, Plan};
 
@@ -34,7 +34,7 @@ fn run(is_selected: impl Fn(&Plan) -> bool) {
     plans.retain(|plan| only.split(',').any(|text| plan.page.contains(text)));
     let images = images::Catalog::build(plans.iter().any(|plan| plan.needs(Feature::Vm))).unwrap();
     let queue = Mutex::new(plans.iter());
-    let next = || queue.lock().unwrap().next();
+    let next = || queue.lock().next();
     let failed = Mutex::new(Vec::new());
     std::thread::scope(|scope| {
         for _ in 0..PARALLEL_PAGES {
@@ -47,14 +47,14 @@ fn run(is_selected: impl Fn(&Plan) -> bool) {
                         Ok(()) => println!("{} ... ok ({seconds:.1} s)", plan.page),
                         Err(error) => {
                             println!("{} ... FAILED ({seconds:.1} s)\n{error:#}", plan.page);
-                            failed.lock().unwrap().push(plan.page.as_str());
+                            failed.lock().push(plan.page.as_str());
                         }
                     }
                 }
             });
         }
     });
-    let failed = failed.into_inner().unwrap();
+    let failed = failed.into_inner();
     assert!(failed.is_empty(), "commands fail in {}", failed.join(", "));
 }
 

@@ -22,11 +22,4 @@ pub mod request;
 mod segments;
 mod warnings;
 
-use std::sync::{Mutex, MutexGuard, PoisonError};
-
 pub use log::Log;
-
-/// Locks a mutex. Recording continues after a panic, which leaves at most one record incomplete.
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
-}

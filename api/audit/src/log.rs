@@ -2,7 +2,7 @@
 
 use std::io;
 use std::path::PathBuf;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 use basalt_model::{ClusterState, NodeId, ProjectName, keys};
@@ -11,12 +11,12 @@ use basalt_service::TaskContext;
 use basalt_service::event::{Published, Trace};
 use basalt_types::audit::{Kind, Record};
 use basalt_types::event;
+use parking_lot::Mutex;
 use tokio::sync::broadcast::Receiver;
 use tokio::sync::broadcast::error::RecvError;
 use tokio::sync::{Notify, Semaphore, watch};
 use tokio::time::{Instant, MissedTickBehavior};
 
-use crate::lock;
 use crate::record::operations::Operations;
 use crate::record::refusals::Refusals;
 use crate::record::{events, quota};
@@ -93,21 +93,21 @@ impl Log {
 
     /// Records a request or a login. Repeated refusals are summed.
     pub fn request(&self, record: Record, is_trusted: bool) {
-        let single = lock(&self.refusals).add(record, is_trusted);
+        let single = self.refusals.lock().add(record, is_trusted);
         single.into_iter().for_each(|record| self.append(record));
     }
 
     /// Attributes an operation to the request that started it, if it runs on this member.
     pub fn started(&self, request: &Record) {
         if request.operation.parse().is_ok_and(|id| self.tasks.operations.get(id).is_some()) {
-            let end = lock(&self.operations).started(request.clone());
+            let end = self.operations.lock().started(request.clone());
             end.into_iter().for_each(|end| self.append(end));
         }
     }
 
     /// Counts a request of a tenant, which is a project or an identity.
     pub fn admit(&self, tenant: &str) -> Admission {
-        lock(&self.rate).admit(tenant, std::time::Instant::now())
+        self.rate.lock().admit(tenant, std::time::Instant::now())
     }
 
     /// Queues a record.
@@ -117,7 +117,7 @@ impl Log {
         let quota = quota::refused_by(&record);
         for record in std::iter::once(record).chain(quota) {
             let record = with_common_fields(record, &view, me);
-            if lock(&self.queue).push(me, record) {
+            if self.queue.lock().push(me, record) {
                 self.has_batch.notify_one();
             }
         }
@@ -137,10 +137,10 @@ impl Log {
                 () = self.has_batch.notified() => {}
             }
             let is_known = |id: &str| id.parse().is_ok_and(|id| self.tasks.operations.get(id).is_some());
-            let mut due = lock(&self.operations).expired(std::time::Instant::now(), is_known);
+            let mut due = self.operations.lock().expired(std::time::Instant::now(), is_known);
             if last_summary.elapsed() >= SUMMARY_INTERVAL {
                 last_summary = Instant::now();
-                due.extend(lock(&self.refusals).sums());
+                due.extend(self.refusals.lock().sums());
             }
             let standing = self.tasks.cluster.standing();
             if !standing.stale {
@@ -163,8 +163,8 @@ impl Log {
 
     /// Writes all records that are still in memory. Call it again after requests that outlast the shutdown signal.
     pub async fn close(self: &Arc<Self>) {
-        let mut due = lock(&self.operations).remaining();
-        due.extend(lock(&self.refusals).sums());
+        let mut due = self.operations.lock().remaining();
+        due.extend(self.refusals.lock().sums());
         if let Some(error) = self.save(due).await.failure {
             tracing::error!(error, "cannot write the last records of the audit log");
         }
@@ -175,7 +175,7 @@ impl Log {
         let log = self.clone();
         let saved = tokio::task::spawn_blocking(move || {
             let written = log.write();
-            let mut writer = lock(&log.writer);
+            let mut writer = log.writer.lock();
             let failure = written.and(writer.sync()).err().map(|error| error.to_string());
             Health { failure, full_since: writer.full_since }
         });
@@ -184,13 +184,13 @@ impl Log {
 
     /// Moves the queue into the files. Blocks.
     pub(crate) fn write(&self) -> io::Result<()> {
-        let mut writer = lock(&self.writer);
+        let mut writer = self.writer.lock();
         let standing = self.tasks.cluster.standing();
         let view = self.tasks.view();
         let is_current = view.initialised() && !standing.stale && standing.applied.0 >= standing.last_log;
         writer.resize(keys::cluster::AUDIT_SIZE.of(&view.config), is_current)?;
         writer.write()?;
-        let Queue { records, lost } = std::mem::take(&mut *lock(&self.queue));
+        let Queue { records, lost } = std::mem::take(&mut *self.queue.lock());
         writer.unwritten = records;
         if lost > 0 {
             let lost = Record { kind: Kind::Cluster, action: "records-lost".into(), count: lost, ..Record::default() };
@@ -213,7 +213,7 @@ async fn record_events(log: Arc<Log>, mut received: Receiver<Arc<Published>>) {
         };
         let record = match event.kind {
             event::Kind::Operation => {
-                events::end(&event).and_then(|end| lock(&log.operations).ended(end, std::time::Instant::now()))
+                events::end(&event).and_then(|end| log.operations.lock().ended(end, std::time::Instant::now()))
             }
             event::Kind::Lifecycle => events::unrequested(&event),
             event::Kind::Logging | event::Kind::NetworkAcl => None,
@@ -227,7 +227,7 @@ async fn record_traces(log: Arc<Log>, mut received: Receiver<Arc<Trace>>) {
     loop {
         match received.recv().await {
             Ok(trace) => log.append(events::traced(&trace, &log.tasks.view())),
-            Err(RecvError::Lagged(missed)) => lock(&log.queue).lost += missed,
+            Err(RecvError::Lagged(missed)) => log.queue.lock().lost += missed,
             Err(RecvError::Closed) => return,
         }
     }

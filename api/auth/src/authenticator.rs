@@ -5,13 +5,13 @@ pub(crate) mod password;
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
-use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use basalt_model::access::login::{LoginCommand, LoginId, Logins};
 use basalt_model::access::{Access, AccessCommand};
 use basalt_model::{Command, StateView};
 use basalt_port::clock;
 use basalt_service::{Call, Error, Service};
+use parking_lot::Mutex;
 use tokio::sync::watch;
 
 use delay::Delays;
@@ -41,13 +41,9 @@ pub(crate) enum Store {
 }
 
 impl Authenticator {
-    fn memory(&self) -> MutexGuard<'_, Memory> {
-        self.memory.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Returns the logins and links of both stores.
     pub(crate) fn stores(&self, view: &StateView) -> [(Store, Logins); 2] {
-        [(Store::Cluster, view.access.logins.clone()), (Store::Memory, self.memory().access.logins.clone())]
+        [(Store::Cluster, view.access.logins.clone()), (Store::Memory, self.memory.lock().access.logins.clone())]
     }
 
     pub(crate) fn find<T>(&self, view: &StateView, get: impl Fn(&Logins) -> Option<T>) -> Option<(Store, T)> {
@@ -59,7 +55,7 @@ impl Authenticator {
             return propose(service, command).await;
         }
         let view = service.latest();
-        let mut memory = self.memory();
+        let mut memory = self.memory.lock();
         for command in [LoginCommand::DropExpired { at: clock::now() }, command] {
             AccessCommand::Login(command).apply(&mut memory.access, &*view)?;
         }
@@ -70,7 +66,7 @@ impl Authenticator {
 
     /// Returns a channel that is closed when a login in memory is ended; `None` if that has happened already.
     pub(crate) fn watch(&self, id: LoginId) -> Option<watch::Receiver<()>> {
-        let mut memory = self.memory();
+        let mut memory = self.memory.lock();
         memory.access.logins.open.get(&id)?;
         Some(memory.watched.entry(id).or_insert_with(|| watch::Sender::new(())).subscribe())
     }

@@ -19,13 +19,14 @@ mod jwt;
 mod provider;
 mod settings;
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 use basalt_model::Command;
 use basalt_model::access::{AccessCommand, Credential, IdentityId, Method, identity};
 use basalt_port::clock;
 use basalt_port::secret::sha256;
 use basalt_service::{Error, Service};
+use parking_lot::Mutex;
 
 use account::Account;
 use bearer::Tokens;
@@ -51,7 +52,7 @@ impl Oidc {
     fn caches(&self, service: &Service) -> Result<Arc<Caches>, Error> {
         let unset = "OpenID Connect is not configured: use a certificate, or a token from `basalt auth token create`";
         let settings = Settings::of(&service.latest()).ok_or_else(|| Error::Unauthenticated(unset.into()))?;
-        let mut caches = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut caches = self.0.lock();
         caches.take_if(|caches| caches.provider.settings != settings);
         let new = || {
             let provider = Provider::new(settings, service.ports.https.clone());

@@ -5,9 +5,9 @@
 //! terminal of a guest may be on the screen.
 
 use std::collections::BTreeSet;
-use std::sync::Mutex;
 
 use basalt_client::{Exchange, Observer};
+use parking_lot::Mutex;
 
 use crate::output;
 
@@ -21,7 +21,7 @@ pub(crate) struct Notices {
 
 impl Observer for Notices {
     fn warning(&self, text: &str) {
-        self.warnings.lock().expect("nothing panics while it is held").insert(text.to_owned());
+        self.warnings.lock().insert(text.to_owned());
     }
 
     fn exchange(&self, exchange: &Exchange<'_>) {
@@ -40,12 +40,12 @@ impl Notices {
 
     /// Discards the warnings so far.
     pub(crate) fn clear(&self) {
-        self.warnings.lock().expect("nothing panics while it is held").clear();
+        self.warnings.lock().clear();
     }
 
     /// Prints the warnings on standard error.
     pub(crate) fn print(&self) {
-        let warnings = std::mem::take(&mut *self.warnings.lock().expect("nothing panics while it is held"));
+        let warnings = std::mem::take(&mut *self.warnings.lock());
         warnings.iter().for_each(|text| output::note(format!("Warning: {text}")));
     }
 }

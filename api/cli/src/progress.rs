@@ -2,14 +2,15 @@
 //! standard error, so that programs can read standard output.
 
 use std::io::{self, IsTerminal};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use anyhow::{Result, bail};
 use basalt_client::{Client, Progress};
 use basalt_types::operation::Operation;
 use indicatif::{ProgressBar, ProgressStyle};
+use parking_lot::Mutex;
 
 use crate::text::printable;
 
@@ -101,7 +102,7 @@ pub(crate) fn transfer(activity: &str) -> (ProgressBar, Progress) {
     bar.set_message(activity.to_owned());
     let shown = Arc::new(Mutex::new(bar.clone()));
     let on_progress: Progress = Box::new(move |done, all| {
-        let bar = shown.lock().expect("nothing panics while it is held");
+        let bar = shown.lock();
         bar.set_length(all);
         bar.set_position(done);
     });

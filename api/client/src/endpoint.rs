@@ -2,9 +2,10 @@
 
 use std::io;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use rustls::ClientConfig;
 use rustls::pki_types::{CertificateDer, ServerName};
 use tokio::io::{AsyncRead, AsyncWrite};
@@ -86,7 +87,7 @@ pub async fn server_certificate(address: &str) -> Result<String> {
     let seen: Arc<Mutex<Option<CertificateDer<'static>>>> = Arc::default();
     let endpoint = Endpoint::Https { address: address.parse()?, tls: Arc::new(tls::observing(seen.clone())?) };
     endpoint.open().await?;
-    let certificate = seen.lock().expect("nothing panics while it is held").take();
+    let certificate = seen.lock().take();
     certificate
         .map(|certificate| pem(&certificate))
         .ok_or_else(|| Error::protocol(format!("connect to {endpoint}"), "the server sent no certificate"))

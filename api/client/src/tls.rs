@@ -4,8 +4,9 @@
 //! Invariant: signatures are always verified, so that the server proves possession of its key. Only the choice of the
 //! accepted certificate is ours.
 
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
+use parking_lot::Mutex;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::crypto::{CryptoProvider, verify_tls12_signature, verify_tls13_signature};
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
@@ -70,7 +71,7 @@ impl ServerCertVerifier for Verifier {
             Expect::Pin(pin) if fingerprint(end_entity) == *pin => Ok(ServerCertVerified::assertion()),
             Expect::Pin(_) => Err(CertificateError::ApplicationVerificationFailure.into()),
             Expect::Any(seen) => {
-                *seen.lock().expect("nothing panics while it is held") = Some(end_entity.clone().into_owned());
+                *seen.lock() = Some(end_entity.clone().into_owned());
                 Ok(ServerCertVerified::assertion())
             }
         }

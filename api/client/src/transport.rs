@@ -8,7 +8,7 @@
 //! retry is harmless (GET). Requests with a streamed body always get a new connection.
 
 use std::io;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
@@ -19,6 +19,7 @@ use http_body_util::{BodyExt, Empty, Full, Limited};
 use hyper::body::Incoming;
 use hyper::client::conn::http1::SendRequest;
 use hyper_util::rt::TokioIo;
+use parking_lot::Mutex;
 use tokio::task::JoinSet;
 use tokio_tungstenite::WebSocketStream;
 use tokio_tungstenite::tungstenite::protocol::WebSocketConfig;
@@ -245,14 +246,14 @@ impl Transport {
     }
 
     fn take(&self) -> Option<Connection> {
-        let mut idle = self.idle.lock().expect("nothing panics while it is held");
+        let mut idle = self.idle.lock();
         idle.retain(|connection| !connection.sender.is_closed() && connection.idle_since.elapsed() < IDLE_TIMEOUT);
         idle.pop()
     }
 
     pub(crate) fn keep(&self, mut connection: Connection) {
         connection.idle_since = Instant::now();
-        let mut idle = self.idle.lock().expect("nothing panics while it is held");
+        let mut idle = self.idle.lock();
         if idle.len() < MAX_IDLE && !connection.sender.is_closed() {
             idle.push(connection);
         }

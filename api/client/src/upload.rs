@@ -167,14 +167,13 @@ mod tests {
         let path = std::env::temp_dir().join(format!("basalt-upload-{}", uuid::Uuid::new_v4()));
         std::fs::write(&path, vec![7u8; CHUNK_SIZE + 5]).unwrap();
         let parts = [("metadata", path.clone()), ("rootfs", path.clone())];
-        let seen = std::sync::Arc::new(std::sync::Mutex::new((0, 0)));
+        let seen = std::sync::Arc::new(parking_lot::Mutex::new((0, 0)));
         let reported = seen.clone();
-        let body =
-            multipart("b0", &parts).unwrap().finish(Box::new(move |sent, all| *reported.lock().unwrap() = (sent, all)));
+        let body = multipart("b0", &parts).unwrap().finish(Box::new(move |sent, all| *reported.lock() = (sent, all)));
         let announced = hyper::body::Body::size_hint(&body).exact().unwrap();
         let bytes = body.collect().await.unwrap().to_bytes();
         assert_eq!(bytes.len() as u64, announced);
-        assert_eq!(*seen.lock().unwrap(), (announced, announced));
+        assert_eq!(*seen.lock(), (announced, announced));
         assert!(bytes.starts_with(b"--b0\r\nContent-Disposition: form-data; name=\"metadata\""));
         assert!(bytes.ends_with(b"\r\n--b0--\r\n"));
         std::fs::remove_file(path).unwrap();

@@ -5,8 +5,8 @@
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use axum::body::Bytes;
@@ -20,6 +20,7 @@ use basalt_client::{Client, Control, Error, ImageSource, ImageUpload, Observer};
 use basalt_types::instance::{Console, Exec};
 use basalt_types::network::Network;
 use basalt_types::operation::Operation;
+use parking_lot::Mutex;
 use serde_json::{Value, json};
 use tokio::io::{AsyncRead, AsyncWriteExt, ReadBuf};
 use tokio::net::UnixListener;
@@ -178,7 +179,7 @@ async fn control(server: Server, mut socket: WebSocket) {
             if message["command"] == "signal" {
                 server.exit.send_replace(Some(128 + message["signal"].as_i64().unwrap()));
             }
-            server.controls.lock().unwrap().push(message);
+            server.controls.lock().push(message);
         }
     }
 }
@@ -271,12 +272,12 @@ async fn upload(State(server): State<Server>, request: axum::extract::Request) -
     if body.windows(6).any(|w| w == b"refuse") {
         return failed(400, "metadata.yaml: missing");
     }
-    *server.uploaded.lock().unwrap() = Some((headers, body));
+    *server.uploaded.lock() = Some((headers, body));
     started(operation(TASK, 103, json!({})))
 }
 
 async fn export(State(server): State<Server>) -> Response {
-    let uploaded = server.uploaded.lock().unwrap();
+    let uploaded = server.uploaded.lock();
     let (headers, body) = uploaded.as_ref().unwrap();
     ([("content-type", headers["content-type"].to_str().unwrap().to_owned())], body.clone()).into_response()
 }
@@ -353,7 +354,7 @@ async fn unread_input_stops_the_sender_and_a_signal_ends_the_program() {
     };
     let (ended, ()) = tokio::join!(run, interrupt);
     assert_eq!(basalt_client::exit_code(&ended.unwrap()).unwrap(), 143);
-    assert_eq!(*controls.lock().unwrap(), [json!({"command": "signal", "signal": 15})]);
+    assert_eq!(*controls.lock(), [json!({"command": "signal", "signal": 15})]);
 }
 
 #[tokio::test]
@@ -368,7 +369,7 @@ async fn a_console_has_input_output_and_a_size() {
     let run = session.run(input, &mut shown, tokio::io::sink(), control);
     let user = async {
         sender.send(Control::Resize { columns: 120, rows: 40 }).await.unwrap();
-        while controls.lock().unwrap().is_empty() {
+        while controls.lock().is_empty() {
             tokio::task::yield_now().await;
         }
         typed.write_all(b"exit").await.unwrap();
@@ -376,7 +377,7 @@ async fn a_console_has_input_output_and_a_size() {
     let (ended, ()) = tokio::join!(run, user);
     ended.unwrap();
     assert_eq!(shown, b"exit");
-    assert_eq!(controls.lock().unwrap()[0]["args"], json!({"width": "120", "height": "40"}));
+    assert_eq!(controls.lock()[0]["args"], json!({"width": "120", "height": "40"}));
 }
 
 #[tokio::test]
@@ -430,7 +431,7 @@ struct Ear(Mutex<Vec<String>>);
 
 impl Observer for Ear {
     fn warning(&self, text: &str) {
-        self.0.lock().unwrap().push(text.to_owned());
+        self.0.lock().push(text.to_owned());
     }
 }
 
@@ -442,7 +443,7 @@ async fn warnings_of_members_reach_the_observer() {
     client.delete::<Network>("lan").await.unwrap();
     let begun: Operation = serde_json::from_value(operation(TASK, 103, json!({}))).unwrap();
     client.wait(&begun).await.unwrap();
-    assert_eq!(*ear.0.lock().unwrap(), ["not yet applied on n2 (offline)", "n3 has no copy"]);
+    assert_eq!(*ear.0.lock(), ["not yet applied on n2 (offline)", "n3 has no copy"]);
 }
 
 #[tokio::test]
@@ -464,9 +465,9 @@ async fn images_are_uploaded_and_downloaded_unchanged() {
     let wanted = ImageUpload { source, public: true, properties };
     let sent = Arc::new(Mutex::new((0, 0)));
     let reported = sent.clone();
-    client.upload_image(&wanted, Box::new(move |done, all| *reported.lock().unwrap() = (done, all))).await.unwrap();
-    let (headers, body) = uploaded.lock().unwrap().clone().unwrap();
-    assert_eq!(*sent.lock().unwrap(), (body.len() as u64, body.len() as u64));
+    client.upload_image(&wanted, Box::new(move |done, all| *reported.lock() = (done, all))).await.unwrap();
+    let (headers, body) = uploaded.lock().clone().unwrap();
+    assert_eq!(*sent.lock(), (body.len() as u64, body.len() as u64));
     assert_eq!(headers["content-length"], body.len().to_string());
     assert_eq!(headers["x-incus-properties"], "os=Debian%20%26%20co");
     assert_eq!(headers["x-incus-public"], "1");
@@ -482,7 +483,7 @@ async fn images_are_uploaded_and_downloaded_unchanged() {
     // Nothing is left of a broken download.
     files.iter().for_each(|file| std::fs::remove_file(file).unwrap());
     std::fs::write(down.path().join(".meta.tar.xz.partial"), "of a killed one").unwrap();
-    uploaded.lock().unwrap().as_mut().unwrap().1.truncate(2_000_000);
+    uploaded.lock().as_mut().unwrap().1.truncate(2_000_000);
     download().await.unwrap_err();
     assert_eq!(std::fs::read_dir(down.path()).unwrap().count(), 0);
 

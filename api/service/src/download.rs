@@ -2,12 +2,13 @@
 //! request waits for it any more.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 
 use basalt_model::Fingerprint;
 use basalt_model::image::Protocol;
 use basalt_port::image::ImageFacts;
 use basalt_port::remote::{Offer, RemoteImage, Remotes, ServerPolicy};
+use parking_lot::Mutex;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
@@ -67,7 +68,7 @@ impl Downloads {
             fingerprint: offer.fingerprint.clone(),
             policy: wanted.policy.clone(),
         };
-        let mut running = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut running = self.0.lock();
         running.retain(|_, download| download.strong_count() > 0);
         if let Some(download) = running.get(&key).and_then(Weak::upgrade) {
             return download;

@@ -1,9 +1,10 @@
 //! Locks that serialize changes to the same object on one member.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use tokio::sync::OwnedMutexGuard;
 
 use crate::error::Error;
@@ -22,7 +23,7 @@ impl Locks {
     /// Other changes take too long.
     pub async fn take(&self, what: String) -> Result<OwnedMutexGuard<()>, Error> {
         let lock = {
-            let mut all = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut all = self.0.lock();
             all.retain(|_, lock| Arc::strong_count(lock) > 1);
             all.entry(what).or_default().clone()
         };

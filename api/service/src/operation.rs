@@ -11,7 +11,7 @@ mod sockets;
 use std::collections::{BTreeMap, VecDeque};
 use std::fmt::Display;
 use std::future::Future;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use basalt_model::{Cluster, NodeId, ProjectName};
@@ -19,6 +19,7 @@ use basalt_port::clock;
 use basalt_types::event::{Kind, Requestor};
 use basalt_types::operation::{Class, Operation, Status};
 use futures_util::FutureExt;
+use parking_lot::Mutex;
 use rand::Rng;
 use serde_json::{Map, Value};
 use tokio::sync::{mpsc, oneshot, watch};
@@ -112,11 +113,6 @@ impl Operations {
         Operations { known: Arc::default(), endings: Arc::default(), cluster, events, spawner }
     }
 
-    fn known(&self) -> std::sync::MutexGuard<'_, BTreeMap<Uuid, Arc<Entry>>> {
-        // A panic while the lock was held leaves the map intact.
-        self.known.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Starts an operation that runs `run`. Adds the result of `run` to the metadata, and shows its error to users.
     pub fn start<F, Fut, E>(&self, new: New, run: F) -> Operation
     where
@@ -129,7 +125,7 @@ impl Operations {
         let work = Box::pin(run(handle.clone()));
         // Metadata that `run` sets immediately, such as the secrets of its streams, is part of the response.
         let mut begun = handle.snapshot();
-        let private = std::mem::take(&mut *handle.private_metadata());
+        let private = std::mem::take(&mut *handle.entry.private.lock());
         if !private.is_empty() {
             begun.metadata.get_or_insert_default().extend(private);
         }
@@ -148,7 +144,7 @@ impl Operations {
             };
             {
                 // Locked while the event is published: a listener that subscribes too late for the event finds it here.
-                let mut endings = endings.lock().unwrap_or_else(PoisonError::into_inner);
+                let mut endings = endings.lock();
                 handle.finish(outcome);
                 endings.extend(handle.event(&handle.snapshot()));
                 while endings.len() > MAX_FINAL_EVENTS {
@@ -158,7 +154,7 @@ impl Operations {
             let id = handle.entry.id;
             drop(handle);
             tokio::time::sleep(RETENTION).await;
-            known.lock().unwrap_or_else(PoisonError::into_inner).remove(&id);
+            known.lock().remove(&id);
         });
         begun
     }
@@ -194,7 +190,7 @@ impl Operations {
             private: Mutex::default(),
             sockets: Sockets::default(),
         });
-        self.known().insert(id, entry.clone());
+        self.known.lock().insert(id, entry.clone());
         let handle = Handle { entry, events: self.events.clone() };
         handle.publish(&handle.snapshot());
         handle
@@ -202,18 +198,18 @@ impl Operations {
 
     /// Returns an operation of this member.
     pub fn get(&self, id: Uuid) -> Option<Handle> {
-        let entry = self.known().get(&id).cloned()?;
+        let entry = self.known.lock().get(&id).cloned()?;
         Some(Handle { entry, events: self.events.clone() })
     }
 
     /// Returns the final events of recently finished operations, for a member that may have missed them.
     pub fn endings(&self) -> Vec<Arc<Published>> {
-        self.endings.lock().unwrap_or_else(PoisonError::into_inner).iter().cloned().collect()
+        self.endings.lock().iter().cloned().collect()
     }
 
     /// Returns all operations with their projects.
     pub fn list(&self) -> Vec<(Option<ProjectName>, Operation)> {
-        self.known().values().map(|e| (e.project.clone(), e.state.borrow().clone())).collect()
+        self.known.lock().values().map(|e| (e.project.clone(), e.state.borrow().clone())).collect()
     }
 }
 
@@ -264,11 +260,7 @@ impl Handle {
     /// Sets a metadata key that only the response to the request shows. Other callers can see the operation and its
     /// events, but never this. Has an effect only before the response, as long as [`Operations::start`] runs.
     pub fn private(&self, key: &str, value: Value) {
-        self.private_metadata().insert(key.to_owned(), value);
-    }
-
-    fn private_metadata(&self) -> std::sync::MutexGuard<'_, Map<String, Value>> {
-        self.entry.private.lock().unwrap_or_else(PoisonError::into_inner)
+        self.entry.private.lock().insert(key.to_owned(), value);
     }
 
     /// Removes a metadata key.

@@ -2,11 +2,12 @@
 //! member that issued them, like operations; the first part of a secret identifies that member.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use basalt_model::{Fingerprint, ImageKey, NodeId};
 use basalt_port::secret::random_secret;
+use parking_lot::Mutex;
 use tokio_util::sync::CancellationToken;
 
 use crate::error::Error;
@@ -50,7 +51,7 @@ pub(crate) struct Pending {
 
 impl Drop for Pending {
     fn drop(&mut self) {
-        self.secrets.held().remove(&token::hash_secret(&self.text));
+        self.secrets.0.lock().remove(&token::hash_secret(&self.text));
     }
 }
 
@@ -60,10 +61,6 @@ pub(crate) fn owner(secret: &str) -> Option<NodeId> {
 }
 
 impl Secrets {
-    fn held(&self) -> std::sync::MutexGuard<'_, BTreeMap<Fingerprint, Held>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Issues a secret of member `me`.
     ///
     /// # Errors
@@ -71,7 +68,7 @@ impl Secrets {
     pub(crate) fn make(&self, me: NodeId, purpose: Purpose) -> Result<Pending, Error> {
         let text = format!("{}{}", operation::new_id(me).simple(), random_secret());
         let used = CancellationToken::new();
-        let mut held = self.held();
+        let mut held = self.0.lock();
         if held.len() >= MAX_SECRETS {
             return Err(Error::Unavailable("too many unused secrets: try again later".into()));
         }
@@ -81,12 +78,12 @@ impl Secrets {
 
     /// Returns the purpose of a secret without using it up.
     pub(crate) fn look(&self, secret: &str) -> Option<Purpose> {
-        self.held().get(&token::hash_secret(secret)).map(|held| held.purpose.clone())
+        self.0.lock().get(&token::hash_secret(secret)).map(|held| held.purpose.clone())
     }
 
     /// Uses up a secret and returns its purpose.
     pub fn redeem(&self, secret: &str) -> Option<Purpose> {
-        let held = self.held().remove(&token::hash_secret(secret))?;
+        let held = self.0.lock().remove(&token::hash_secret(secret))?;
         held.used.cancel();
         Some(held.purpose)
     }

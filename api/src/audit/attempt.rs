@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
-use std::sync::{Mutex, OnceLock};
+use std::sync::OnceLock;
 
 use axum::extract::{MatchedPath, Query, Request};
 use basalt_audit::request::caller::{self, is_staff};
@@ -10,6 +10,7 @@ use basalt_model::ProjectName;
 use basalt_service::identity::Identity;
 use basalt_types::audit::Role;
 use http::{Method, Uri};
+use parking_lot::Mutex;
 
 use super::RouteFacts;
 use crate::auth::Origin;

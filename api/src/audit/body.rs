@@ -2,7 +2,7 @@
 
 use std::io::Read;
 use std::pin::Pin;
-use std::sync::{Arc, PoisonError};
+use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 
 use axum::body::{Body, Bytes, HttpBody, to_bytes};
@@ -45,7 +45,7 @@ impl HttpBody for Copied {
         let next = ready!(Pin::new(&mut self.original).poll_frame(context));
         if let Some(data) = next.as_ref().and_then(|frame| frame.as_ref().ok()?.data_ref()) {
             let limit = if self.attempt.who.get().is_some_and(Identity::trusted) { MAX_JSON } else { MAX_SMALL_BODY };
-            let mut copy = self.attempt.body.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut copy = self.attempt.body.lock();
             let room = limit.saturating_sub(copy.len());
             copy.extend_from_slice(&data[..data.len().min(room)]);
         }

@@ -1,7 +1,5 @@
 //! Turns a request and its response into a record.
 
-use std::sync::PoisonError;
-
 use axum::response::Response;
 use basalt_audit::request::caller;
 use basalt_audit::request::changes::{changed, field};
@@ -49,7 +47,7 @@ impl Outcome {
 }
 
 pub(super) fn record(api: &Api, attempt: &Attempt, before: StateView, outcome: &Outcome) -> Record {
-    let sent = std::mem::take(&mut *attempt.body.lock().unwrap_or_else(PoisonError::into_inner));
+    let sent = std::mem::take(&mut *attempt.body.lock());
     let body: Value = parse_json(&sent).unwrap_or_default();
     let path = canonical(attempt.uri.path());
     let object = object(attempt, &path, &body, outcome);

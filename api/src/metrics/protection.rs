@@ -2,13 +2,14 @@
 //! targets.
 
 use std::fmt::Write;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 use basalt_model::instance::Instance;
 use basalt_port::clock;
 use basalt_service::Call;
 use basalt_service::protection::{Assessor, Copies, backup};
 use basalt_types::protection::Level;
+use parking_lot::Mutex;
 
 /// The standby copies that the members reported after the previous scrape. A scrape never waits for other members.
 #[derive(Debug, Clone, Default)]
@@ -21,9 +22,9 @@ impl KnownCopies {
         let telemetry = call.ports.telemetry.clone();
         call.tasks.spawner.spawn("standby copies for metrics", async move {
             let copies = Arc::new(telemetry.standby_copies().await);
-            *known.0.lock().unwrap_or_else(PoisonError::into_inner) = Some(copies);
+            *known.0.lock() = Some(copies);
         });
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        self.0.lock().clone()
     }
 }
 

@@ -9,12 +9,13 @@
 
 use std::collections::BTreeMap;
 use std::pin::Pin;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
 use axum::body::{Body, Bytes, HttpBody};
 use hyper::body::{Frame, SizeHint};
+use parking_lot::Mutex;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio_util::sync::CancellationToken;
 
@@ -57,10 +58,6 @@ struct Activity {
     requests: usize,
 }
 
-fn lock<T>(mutex: &Mutex<T>) -> std::sync::MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
 impl ConnectionSlots {
     pub(super) fn new(capacity: usize) -> Arc<Self> {
         Arc::new(ConnectionSlots { capacity, free: Arc::new(Semaphore::new(capacity)), state: Mutex::default() })
@@ -76,7 +73,7 @@ impl ConnectionSlots {
         let permit = match self.free.clone().try_acquire_owned() {
             Ok(permit) => permit,
             Err(_) => {
-                let (_, longest) = lock(&self.state).idle.pop_first()?;
+                let (_, longest) = self.state.lock().idle.pop_first()?;
                 longest.cancel();
                 tokio::time::timeout(EVICTION_TIMEOUT, self.free.clone().acquire_owned()).await.ok()?.ok()?
             }
@@ -88,7 +85,7 @@ impl ConnectionSlots {
     }
 
     fn queue(&self, token: &CancellationToken) -> u64 {
-        let mut state = lock(&self.state);
+        let mut state = self.state.lock();
         state.next += 1;
         let number = state.next;
         state.idle.insert(number, token.clone());
@@ -104,10 +101,10 @@ impl Slot {
 
     /// Marks the connection as busy until the guard is dropped.
     pub(super) fn busy(&self) -> Busy {
-        let mut activity = lock(&self.inner.activity);
+        let mut activity = self.inner.activity.lock();
         activity.requests += 1;
         if let Some(number) = activity.number.take() {
-            lock(&self.inner.slots.state).idle.remove(&number);
+            self.inner.slots.state.lock().idle.remove(&number);
         }
         Busy { inner: self.inner.clone() }
     }
@@ -115,8 +112,8 @@ impl Slot {
 
 impl Drop for Inner {
     fn drop(&mut self) {
-        if let Some(number) = lock(&self.activity).number {
-            lock(&self.slots.state).idle.remove(&number);
+        if let Some(number) = self.activity.lock().number {
+            self.slots.state.lock().idle.remove(&number);
         }
     }
 }
@@ -129,7 +126,7 @@ pub(super) struct Busy {
 
 impl Drop for Busy {
     fn drop(&mut self) {
-        let mut activity = lock(&self.inner.activity);
+        let mut activity = self.inner.activity.lock();
         activity.requests -= 1;
         if activity.requests == 0 {
             activity.number = Some(self.inner.slots.queue(&self.inner.evicted));
@@ -199,6 +196,6 @@ mod tests {
         assert!(slots.enter().await.is_none(), "its answer is being sent");
         drop(body);
         assert!(slots.enter().await.is_some());
-        assert!(lock(&slots.state).idle.is_empty(), "what is gone is not idle");
+        assert!(slots.state.lock().idle.is_empty(), "what is gone is not idle");
     }
 }

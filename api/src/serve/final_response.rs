@@ -2,9 +2,10 @@
 //! too slowly without saying why.
 
 use std::pin::Pin;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::task::{Context, Poll};
 
+use parking_lot::Mutex;
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt, ReadBuf};
 
 /// Stream shared by hyper and the listener, which uses it after hyper has released it.
@@ -33,7 +34,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> SharedStream<S> {
 
     /// Whether a request has begun and was not answered.
     pub(super) fn begun(&self) -> bool {
-        self.inner.lock().unwrap_or_else(PoisonError::into_inner).begun
+        self.inner.lock().begun
     }
 
     /// Sends a final response and closes the stream. Errors no longer matter and are ignored.
@@ -45,7 +46,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> SharedStream<S> {
 
     fn with<T>(&self, f: impl FnOnce(&mut Inner<S>) -> T) -> T {
         // Never contended: hyper has released the stream before the listener uses it.
-        f(&mut self.inner.lock().unwrap_or_else(PoisonError::into_inner))
+        f(&mut self.inner.lock())
     }
 }
 

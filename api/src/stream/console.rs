@@ -1,13 +1,14 @@
 //! Console sessions: one at a time per instance and kind. A new session can take over with force.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use axum::extract::ws::WebSocket;
 use basalt_model::InstanceId;
 use basalt_model::instance::ScreenProtocol;
 use basalt_port::{GuestIo, Guests};
+use parking_lot::Mutex;
 use serde_json::{Map, Value};
 use tokio::sync::oneshot;
 use tokio_util::sync::CancellationToken;
@@ -43,16 +44,12 @@ impl Kind {
 pub(crate) struct Consoles(Mutex<BTreeMap<(InstanceId, Kind), CancellationToken>>);
 
 impl Consoles {
-    fn sessions(&self) -> std::sync::MutexGuard<'_, BTreeMap<(InstanceId, Kind), CancellationToken>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Takes the console of an instance.
     ///
     /// # Errors
     /// Another session has the console and `force` was not given.
     pub(crate) fn take(&self, id: InstanceId, kind: Kind, force: bool) -> Result<CancellationToken, Error> {
-        let mut sessions = self.sessions();
+        let mut sessions = self.0.lock();
         if let Some(held) = sessions.get(&(id, kind)).filter(|s| !s.is_cancelled()) {
             if !force {
                 return Err(Error::Refused(

@@ -2,8 +2,8 @@
 //!
 //! Such a file is its index as one line of JSON, and then the names of its states, one in a line.
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex};
 
 use async_trait::async_trait;
 use basalt_model::backup::Backup;
@@ -17,6 +17,7 @@ use basalt_port::volumes::IncomingVolume;
 use basalt_types::backup_file::Index;
 use bytes::Bytes;
 use futures_util::{StreamExt, stream};
+use parking_lot::Mutex;
 use tokio::io::{AsyncBufReadExt, AsyncRead, BufReader};
 
 use crate::world::LocalCluster;
@@ -72,7 +73,7 @@ impl Backups for FakeBackups {
         let index = serde_json::to_string(&export.index).unwrap();
         let states = export.index.snapshots.iter().map(String::as_str).chain([""]);
         let lines: Vec<String> = [index.as_str()].into_iter().chain(states).map(|line| format!("{line}\n")).collect();
-        *self.last.lock().unwrap() = Some(export);
+        *self.last.lock() = Some(export);
         Ok(stream::iter(lines).map(|line| Ok(Bytes::from(line))).boxed())
     }
 

@@ -96,7 +96,7 @@ async fn a_request_decides_on_the_compression_before_the_configuration() {
     let options = async |body: Value| -> Options {
         let name = back_up(client, INSTANCE, body).await;
         download(client, &format!("{INSTANCE}/{name}")).await;
-        world.nodes[0].backups.last.lock().unwrap().as_ref().unwrap().backup.options
+        world.nodes[0].backups.last.lock().as_ref().unwrap().backup.options
     };
     assert_eq!(options(json!({})).await.compression, Compression::Gzip);
     let key = "backups.compression_algorithm";
@@ -364,8 +364,8 @@ async fn the_owner_has_the_files() {
     world.create_on("c1", false, "?target=node2").await;
     let name = back_up(client, INSTANCE, json!({})).await;
     let file = download(client, &format!("{INSTANCE}/{name}")).await;
-    assert!(world.nodes[0].backups.last.lock().unwrap().is_none());
-    assert!(world.nodes[1].backups.last.lock().unwrap().is_some());
+    assert!(world.nodes[0].backups.last.lock().is_none());
+    assert!(world.nodes[1].backups.last.lock().is_some());
     for (number, query) in [("1", ""), ("3", "?target=node3")] {
         let name = format!("c{number}0");
         let url = format!("/1.0/instances{query}");

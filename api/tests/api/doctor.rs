@@ -26,7 +26,7 @@ pub(crate) struct FakeDoctor {
 impl Doctor for FakeDoctor {
     async fn examine(&self, view: &StateView, _facts: &HostFacts) -> Checkup {
         let mut findings = vec![Finding::new(WARNING, "limits", "low", "raise them")];
-        let is_awaited = self.telemetry.2.lock().unwrap().contains(&(HostPart::Tunnels, view.version));
+        let is_awaited = self.telemetry.2.lock().contains(&(HostPart::Tunnels, view.version));
         if view.config.get(TUNNELS).is_some_and(|state| state == "broken" || !is_awaited) {
             findings.push(Finding::new(ERROR, NETWORKS_CHECK, "no answer", "open the port"));
         }
@@ -71,7 +71,7 @@ async fn every_member_is_asked_also_without_a_quorum() {
 async fn a_tunnel_is_reported_only_after_all_members_have_set_it_up() {
     let world = World::of(3).await;
     let client = world.client();
-    let waits = || world.telemetry.2.lock().unwrap().iter().filter(|(part, _)| *part == HostPart::Tunnels).count();
+    let waits = || world.telemetry.2.lock().iter().filter(|(part, _)| *part == HostPart::Tunnels).count();
     client.get("/1.0/doctor").await.ok();
     assert_eq!(waits(), 0, "nothing was found, so nobody waits");
 

@@ -237,7 +237,7 @@ async fn without_sockets() {
 async fn a_member_that_is_behind_asks_before_it_refuses() {
     let world = World::of(1).await;
     let client = world.client();
-    let behind = |view| *world.shared.behind.lock().unwrap() = view;
+    let behind = |view| *world.shared.behind.lock() = view;
     let unmade = world.state();
     world.create("c1", false).await;
     let stopped = world.state();

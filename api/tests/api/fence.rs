@@ -29,7 +29,7 @@ async fn copied(world: &World, name: &str, runs: bool) {
     world.create_on(name, runs, "?target=node2").await;
     let id = find(world, name).id;
     world.propose(Command::Instance(InstanceCommand::SetStandbys { id, nodes: [KEEPER].into() })).await;
-    world.telemetry.4.lock().unwrap().insert(id, vec![(KEEPER, 5)]);
+    world.telemetry.4.lock().insert(id, vec![(KEEPER, 5)]);
 }
 
 /// Acts as the leader: has the third member take over.
@@ -97,7 +97,7 @@ async fn a_fence_carries_out_its_plan_or_nothing() {
     let id = find(&world, "web").id;
     world.propose(Command::Instance(InstanceCommand::SetStandbys { id, nodes: [NodeId(1), KEEPER].into() })).await;
     world.propose(offline(2)).await;
-    let set_copies = |copies: &[(NodeId, u64)]| world.telemetry.4.lock().unwrap().insert(id, copies.to_vec());
+    let set_copies = |copies: &[(NodeId, u64)]| world.telemetry.4.lock().insert(id, copies.to_vec());
     set_copies(&[(NodeId(1), 100), (KEEPER, 5)]);
     let shown = ask(&world, "plan").await.ok();
     assert_eq!(reported(&shown, "web").0, "node3");
@@ -121,7 +121,7 @@ async fn the_plan_promises_no_takeover_without_a_majority() {
     world.create_on("web", true, "?target=node2").await;
     let id = find(&world, "web").id;
     world.propose(Command::Instance(InstanceCommand::SetStandbys { id, nodes: [NodeId(1)].into() })).await;
-    world.telemetry.4.lock().unwrap().insert(id, vec![(NodeId(1), 5)]);
+    world.telemetry.4.lock().insert(id, vec![(NodeId(1), 5)]);
     let (to, _, why) = reported(&ask(&world, "plan").await.ok(), "web");
     assert!(to.is_empty() && why.contains("no majority"), "{to}: {why}");
 }

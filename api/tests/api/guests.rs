@@ -6,7 +6,6 @@ use std::os::fd::OwnedFd;
 use std::os::unix::net::UnixListener;
 use std::path::PathBuf;
 use std::process::Stdio;
-use std::sync::Mutex;
 
 use async_trait::async_trait;
 use basalt_model::InstanceId;
@@ -14,6 +13,7 @@ use basalt_model::instance::ScreenProtocol;
 use basalt_port::{ExecRequest, GuestIo, GuestProcess, Guests, PortError};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
+use parking_lot::Mutex;
 use tokio::process::{Child, Command};
 
 #[derive(Debug, Default)]
@@ -106,11 +106,11 @@ impl Guests for ProcessGuests {
     }
 
     async fn console_log(&self, id: InstanceId) -> Result<Vec<u8>, PortError> {
-        Ok(if self.cleared.lock().unwrap().contains(&id) { Vec::new() } else { b"boot messages".to_vec() })
+        Ok(if self.cleared.lock().contains(&id) { Vec::new() } else { b"boot messages".to_vec() })
     }
 
     async fn clear_console_log(&self, id: InstanceId) -> Result<(), PortError> {
-        self.cleared.lock().unwrap().insert(id);
+        self.cleared.lock().insert(id);
         Ok(())
     }
 
@@ -123,7 +123,7 @@ impl Guests for ProcessGuests {
         let directory = tempfile::tempdir().map_err(internal)?;
         let path = directory.path().join("screen.sock");
         let listener = UnixListener::bind(&path).map_err(internal)?;
-        self.screens.lock().unwrap().push(directory);
+        self.screens.lock().push(directory);
         std::thread::spawn(move || {
             for (number, viewer) in listener.incoming().enumerate() {
                 std::thread::spawn(move || {

@@ -40,5 +40,5 @@ async fn an_image_comes_into_another_project_without_a_connection() {
     assert!(client.fails(elsewhere).await.contains("not found"), "another server");
     client.done(copy(client, "other", b"one", json!({})).await).await;
     assert_eq!(client.get(&format!("{path}?project=other")).await.ok()["public"], false);
-    assert_eq!(world.remotes.pulls.lock().unwrap().len(), 0);
+    assert_eq!(world.remotes.pulls.lock().len(), 0);
 }

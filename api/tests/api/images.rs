@@ -128,7 +128,7 @@ fn from_remote(name: &str, alias: &str) -> serde_json::Value {
 async fn pulled_images_are_kept_and_refreshed() {
     let world = World::of(1).await;
     let client = world.client();
-    world.remotes.images.lock().unwrap().insert("tiny".into(), b"first");
+    world.remotes.images.lock().insert("tiny".into(), b"first");
     let source = json!({"type": "image", "mode": "pull", "server": "https://far/", "protocol": "simplestreams", "alias": "tiny"});
     let body = json!({"source": source, "auto_update": true, "public": true, "aliases": [{"name": "t"}],
         "properties": {"os": "Mine"}, "profiles": ["default"], "expires_at": "2030-01-01T00:00:00Z"});
@@ -147,7 +147,7 @@ async fn pulled_images_are_kept_and_refreshed() {
     );
     // Repeating the request is not an error, and downloads nothing.
     client.done(client.post("/1.0/images", body).await).await;
-    assert_eq!(world.remotes.pulls.lock().unwrap().len(), 1);
+    assert_eq!(world.remotes.pulls.lock().len(), 1);
     let text = client
         .fails(
             client
@@ -160,7 +160,7 @@ async fn pulled_images_are_kept_and_refreshed() {
     let path = format!("/1.0/images/{fingerprint}/refresh");
     let ended = client.done(client.post(&path, json!({})).await).await;
     assert_eq!(ended.metadata.unwrap()["refreshed"], false);
-    world.remotes.images.lock().unwrap().insert("tiny".into(), b"second");
+    world.remotes.images.lock().insert("tiny".into(), b"second");
     let ended = client.done(client.post(&path, json!({})).await).await;
     let metadata = ended.metadata.unwrap();
     let newer = metadata["fingerprint"].as_str().unwrap();
@@ -198,7 +198,7 @@ async fn edits_of_images() {
 async fn instances_from_afar_share_one_download() {
     let world = World::of(2).await;
     let client = world.client();
-    world.remotes.images.lock().unwrap().insert("tiny".into(), b"first");
+    world.remotes.images.lock().insert("tiny".into(), b"first");
     assert!(client.post("/1.0/instances", from_remote("a b", "tiny")).await.error(400).starts_with("name: "));
     let mut bad = from_remote("c1", "tiny");
     bad["source"]["server"] = json!("http://far");
@@ -229,7 +229,7 @@ async fn instances_from_afar_share_one_download() {
         assert_eq!((ended.status.as_str(), ended.err.as_str()), ("Success", ""));
         assert!(!ended.metadata.unwrap_or_default().contains_key("download_progress"));
     }
-    assert_eq!(world.remotes.pulls.lock().unwrap().len(), 1);
+    assert_eq!(world.remotes.pulls.lock().len(), 1);
     client.get("/1.0/instances/c1").await.ok();
     client.get(&url).await.ok();
     client.get("/1.0/instances/c3").await.error(404);
@@ -241,7 +241,7 @@ async fn instances_from_afar_share_one_download() {
     assert_ne!(image["last_used_at"], "0001-01-01T00:00:00Z");
 
     // The cached image is updated automatically, so creating an instance does not need the image's server.
-    world.remotes.images.lock().unwrap().clear();
+    world.remotes.images.lock().clear();
     client.done(client.post("/1.0/instances", from_remote("c4", "tiny")).await).await;
     client.post("/1.0/instances", from_remote("c1", "none")).await.error(409);
     let text = client.fails(client.post("/1.0/instances", from_remote("c5", "none")).await).await;
@@ -249,7 +249,7 @@ async fn instances_from_afar_share_one_download() {
     client.get("/1.0/instances/c5").await.error(404);
 
     // An import turns the cached image into a normal one.
-    world.remotes.images.lock().unwrap().insert("tiny".into(), b"first");
+    world.remotes.images.lock().insert("tiny".into(), b"first");
     let source = json!({"type": "image", "server": "https://far", "protocol": "simplestreams", "alias": "tiny"});
     client.done(client.post("/1.0/images", json!({"source": source})).await).await;
     let image = client.get("/1.0/images?recursion=1").await.ok()[0].clone();
@@ -260,10 +260,10 @@ async fn instances_from_afar_share_one_download() {
 async fn a_download_that_nobody_waits_for_ends() {
     let world = World::of(1).await;
     let client = world.client();
-    world.remotes.images.lock().unwrap().insert("tiny".into(), b"first");
+    world.remotes.images.lock().insert("tiny".into(), b"first");
     let hold = world.remotes.hold.write().await;
     let answer = client.post("/1.0/instances", from_remote("c1", "tiny")).await;
-    eventually("the download has begun", async || !world.remotes.pulls.lock().unwrap().is_empty()).await;
+    eventually("the download has begun", async || !world.remotes.pulls.lock().is_empty()).await;
     client.delete(answer.json()["operation"].as_str().unwrap()).await.ok();
     assert_eq!(client.wait(&answer).await.status, "Cancelled");
     eventually("it has ended", async || world.remotes.over.load(std::sync::atomic::Ordering::SeqCst) != 0).await;
@@ -366,7 +366,7 @@ async fn uploads_that_were_announced() {
     client.post(&path, json!({"target": "http://x", "secret": "s"})).await.error(400);
     client.post(&path, json!({"target": "https://x"})).await.error(400);
     client.done(client.post(&path, json!({"target": "https://far/", "secret": "s"})).await).await;
-    assert_eq!(world.remotes.pulls.lock().unwrap().as_slice(), [format!("{fingerprint} to https://far with s")]);
+    assert_eq!(world.remotes.pulls.lock().as_slice(), [format!("{fingerprint} to https://far with s")]);
 }
 
 #[tokio::test]

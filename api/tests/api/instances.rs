@@ -280,7 +280,7 @@ async fn a_member_that_is_behind_refuses_nothing_on_its_own_word() {
     let world = World::of(2).await;
     let client = world.client();
     let path = "/1.0/instances/c1";
-    let behind = |view| *world.shared.behind.lock().unwrap() = view;
+    let behind = |view| *world.shared.behind.lock() = view;
     let first = world.state();
     world.create_on("c1", false, "").await;
     // The member does not know the instance yet.
@@ -317,7 +317,7 @@ async fn live_states_and_filters() {
         ..LiveInterface::default()
     };
     let live = LiveState { pid: 42, memory: 5, processes: 3, interfaces: vec![eth0], ..LiveState::default() };
-    world.telemetry.0.lock().unwrap().insert(id, live);
+    world.telemetry.0.lock().insert(id, live);
 
     let all = client.get("/1.0/instances?recursion=2&filter=").await.ok();
     let c1 = all.as_array().unwrap().iter().find(|i| i["name"] == "c1").unwrap();

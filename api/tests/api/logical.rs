@@ -180,7 +180,7 @@ async fn the_way_through_a_network() {
     }
     let diagnostics = &world.nodes[1].diagnostics;
     diagnostics.looks.store(true, Ordering::SeqCst);
-    *diagnostics.seen.lock().unwrap() = Seen {
+    *diagnostics.seen.lock() = Seen {
         gateways: vec!["ch2".into(), "ch1".into(), "stray".into()],
         active: Some("ch2".into()),
         ports: [(port, Bound { chassis: Some("ch1".into()), up: true })].into(),
@@ -465,7 +465,7 @@ async fn what_is_thought_of_backends_is_reported() {
     };
     let diagnostics = &world.nodes[0].diagnostics;
     diagnostics.looks.store(true, Ordering::SeqCst);
-    *diagnostics.checked.lock().unwrap() = vec![checked(80, Some("online")), checked(8080, Some("offline"))];
+    *diagnostics.checked.lock() = vec![checked(80, Some("online")), checked(8080, Some("offline"))];
     let state = format!("{balancers}/198.51.100.8/state");
     let health = |a, b| {
         json!({"backend_health": {
@@ -473,7 +473,7 @@ async fn what_is_thought_of_backends_is_reported() {
         "b": {"address": "10.3.0.6", "ports": [{"protocol": "tcp", "port": 80, "status": b}]}}})
     };
     assert_eq!(client.get(&state).await.ok(), health("offline", "unknown"));
-    *diagnostics.checked.lock().unwrap() = vec![checked(8080, None)];
+    *diagnostics.checked.lock() = vec![checked(8080, None)];
     assert_eq!(client.get(&state).await.ok(), health("unknown", "unknown"));
     client.get(&format!("{balancers}/198.51.100.9/state")).await.error(404);
     client.patch(&format!("{balancers}/198.51.100.8"), json!({"config": {"healthcheck": "false"}})).await.ok();

@@ -194,7 +194,7 @@ async fn secrets(world: &World) {
     let upload = upload.header("content-type", "application/octet-stream").header("x-incus-filename", "topsecret.tar");
     client.done(client.send(upload.body("hidden image".into()).unwrap()).await).await;
     let id = *world.state().instances.keys().next().unwrap();
-    world.telemetry.0.lock().unwrap().insert(id, LiveState { pid: 1, ..LiveState::default() });
+    world.telemetry.0.lock().insert(id, LiveState { pid: 1, ..LiveState::default() });
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -164,7 +164,7 @@ async fn a_plan_does_without_a_slow_estimate_before_its_client_gives_up() {
     let world = World::of(2).await;
     world.create_on("a", true, "?target=node1").await;
     let (stalled, started) = tokio::sync::oneshot::channel();
-    *world.nodes[0].volumes.stalled.lock().unwrap() = Some(stalled);
+    *world.nodes[0].volumes.stalled.lock() = Some(stalled);
     let plan = world.client().post("/1.0/instances/a/plan?target=node2", json!({"migration": true}));
     let (plan, ()) = tokio::join!(tokio::time::timeout(Duration::from_secs(50), plan), async {
         started.await.unwrap();
@@ -278,7 +278,7 @@ async fn a_rebalance_names_what_has_stayed() {
     let client = world.client();
     world.create("heavy1", true).await;
     let id = *world.state().instances.keys().next().unwrap();
-    world.telemetry.0.lock().unwrap().insert(id, LiveState { memory: 2 << 30, ..LiveState::default() });
+    world.telemetry.0.lock().insert(id, LiveState { memory: 2 << 30, ..LiveState::default() });
     let begun = client.post("/1.0/cluster/rebalance", json!({})).await;
     eventually("it is moved", async || client.get("/1.0/migrations").await.ok() == json!([MOVE])).await;
     client.delete(MOVE).await.ok();
@@ -296,7 +296,7 @@ async fn a_full_member_is_relieved() {
     let id = *world.state().instances.keys().next().unwrap();
     let downtime = Downtime { stop_ms: Some(1500), changes_ms: None, start_ms: Some(400) };
     let live = LiveState { memory: 2 << 30, downtime, ..LiveState::default() };
-    world.telemetry.0.lock().unwrap().insert(id, live);
+    world.telemetry.0.lock().insert(id, live);
     let too_short = json!({"migration": true, "max_downtime_ms": 1900});
     for path in ["/1.0/instances/a?target=node2", "/1.0/instances/a/plan?target=node2"] {
         let refused = client.post(path, too_short.clone()).await.error(400);

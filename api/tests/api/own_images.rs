@@ -230,7 +230,7 @@ async fn restricted_certificates_change_images_of_their_projects() {
     }
     client.patch("/1.0/projects/plain", json!({"config": {"restricted": "false"}})).await.ok();
     // Metadata from another server does not change them either.
-    world.remotes.images.lock().unwrap().insert("claimed".into(), b"shared");
+    world.remotes.images.lock().insert("claimed".into(), b"shared");
     let source = json!({"type": "image", "server": "https://far", "protocol": "incus", "alias": "claimed"});
     let body = json!({"source": source, "public": true, "properties": {"os": "Theirs"}});
     let before = client.get(&shared).await.ok();
@@ -283,9 +283,9 @@ async fn each_project_downloads_for_itself() {
     let world = world().await;
     let client = world.client();
     let remote = |name: &'static str, content: &'static [u8]| {
-        world.remotes.images.lock().unwrap().insert(name.into(), content);
+        world.remotes.images.lock().insert(name.into(), content);
     };
-    let pulls = || world.remotes.pulls.lock().unwrap().clone();
+    let pulls = || world.remotes.pulls.lock().clone();
     remote("tiny", b"first");
     remote("lab/tiny", b"of a project");
     let far = json!({"type": "image", "mode": "pull", "server": "https://far", "protocol": "incus", "alias": "tiny"});

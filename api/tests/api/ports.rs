@@ -5,8 +5,8 @@ use std::fs::File;
 use std::io::Write;
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use async_trait::async_trait;
@@ -38,6 +38,7 @@ use basalt_types::diagnosis::{Finding, Host, Trace};
 use basalt_types::image_metadata::ImageMetadata;
 use bytes::Bytes;
 use hyper_util::rt::TokioIo;
+use parking_lot::Mutex;
 use tower::ServiceExt;
 
 use crate::world::{LocalCluster, member};
@@ -56,12 +57,12 @@ impl RouterPeers {
     }
 
     pub(crate) fn add(&self, node: NodeId, router: Router) {
-        self.routers.lock().unwrap().insert(node, router);
+        self.routers.lock().insert(node, router);
     }
 
     /// Makes a member unreachable for the others until it is added again.
     pub(crate) fn cut_off(&self, node: NodeId) -> Router {
-        self.routers.lock().unwrap().remove(&node).unwrap()
+        self.routers.lock().remove(&node).unwrap()
     }
 }
 
@@ -69,7 +70,7 @@ impl RouterPeers {
 impl Peers for RouterPeers {
     async fn forward(&self, node: NodeId, request: http::Request<Body>) -> Result<http::Response<Body>, PortError> {
         let gone = || PortError::Unavailable(format!("member {node} cannot be reached"));
-        let router = self.routers.lock().unwrap().get(&node).cloned().ok_or_else(gone)?;
+        let router = self.routers.lock().get(&node).cloned().ok_or_else(gone)?;
         let fingerprint = Fingerprint::new(format!("{:064x}", self.me.0)).unwrap();
         let certificate = Arc::new(PeerCertificate { fingerprint, der: Vec::new() });
         let (here, there) = tokio::io::duplex(1 << 16);
@@ -107,14 +108,14 @@ impl HostDiagnostics for FakeDiagnostics {
 
     async fn path(&self, _view: &StateView, _network: &Network) -> Seen {
         if self.looks().await {
-            self.seen.lock().unwrap().clone()
+            self.seen.lock().clone()
         } else {
             Seen { lacking: Some("this member knows no southbound database".into()), ..Seen::default() }
         }
     }
 
     async fn checked(&self, _view: &StateView, _net: &Network, at: &[IpAddr]) -> Result<Vec<Checked>, PortError> {
-        let all = self.checked.lock().unwrap();
+        let all = self.checked.lock();
         Ok(all.iter().filter(|checked| at.contains(&checked.address)).cloned().collect())
     }
 
@@ -171,15 +172,15 @@ impl Telemetry for FakeTelemetry {
     }
 
     fn here(&self) -> BTreeMap<InstanceId, LiveState> {
-        self.0.lock().unwrap().clone()
+        self.0.lock().clone()
     }
 
     async fn measure(&self, id: InstanceId) -> Option<LiveState> {
-        self.0.lock().unwrap().get(&id).cloned()
+        self.0.lock().get(&id).cloned()
     }
 
     async fn standby_copies(&self) -> BTreeMap<InstanceId, Vec<(NodeId, u64)>> {
-        self.4.lock().unwrap().clone()
+        self.4.lock().clone()
     }
 
     async fn standby_ages(&self) -> BTreeMap<InstanceId, u64> {
@@ -221,7 +222,7 @@ impl Telemetry for FakeTelemetry {
         if version == Version::default() {
             return Ok(BTreeMap::new());
         }
-        self.2.lock().unwrap().push((part, version));
+        self.2.lock().push((part, version));
         if part == HostPart::Northbound && self.3.load(Ordering::SeqCst) {
             return Err(PortError::Unavailable("no database".into()));
         }
@@ -239,7 +240,7 @@ type Parts = (ImageMetadata, BTreeMap<String, Vec<u8>>);
 
 impl FakeParts {
     fn with<T>(&self, id: InstanceId, f: impl FnOnce(&mut Parts) -> T) -> T {
-        f(self.0.lock().unwrap().entry(id).or_default())
+        f(self.0.lock().entry(id).or_default())
     }
 }
 
@@ -411,8 +412,8 @@ impl Remotes for FakeRemotes {
     }
 
     async fn look(&self, wanted: &RemoteImage) -> Result<Offer, PortError> {
-        self.policy.lock().unwrap().clone_from(&wanted.policy);
-        let images = self.images.lock().unwrap();
+        self.policy.lock().clone_from(&wanted.policy);
+        let images = self.images.lock();
         let found =
             images.get(&place(wanted)).ok_or_else(|| PortError::NotFound(format!("Image {:?}", wanted.name)))?;
         let fingerprint = Some(secret::sha256(found));
@@ -429,10 +430,10 @@ impl Remotes for FakeRemotes {
 
     async fn pull(&self, wanted: &RemoteImage, offer: &Offer, notify: Notify<'_>) -> Result<ImageFacts, PortError> {
         let _over = Over(self.over.clone());
-        self.pulls.lock().unwrap().push(wanted.name.clone());
+        self.pulls.lock().push(wanted.name.clone());
         notify("rootfs: 50% (1.00MB/s)".into());
         let _go = self.hold.read().await;
-        let content = self.images.lock().unwrap()[&place(wanted)];
+        let content = self.images.lock()[&place(wanted)];
         let mut upload = DiskImages(self.directory.clone()).begin().await?;
         upload.metadata(Bytes::from_static(content)).await?;
         let facts = upload.finish().await?;
@@ -441,10 +442,10 @@ impl Remotes for FakeRemotes {
     }
 
     async fn push(&self, image: &Image, target: &PushTarget, _: Notify<'_>) -> Result<(), PortError> {
-        self.policy.lock().unwrap().clone_from(&target.policy);
+        self.policy.lock().clone_from(&target.policy);
         let project = if target.project.is_empty() { String::new() } else { format!(" in {}", target.project) };
         let to = format!("{} to {} with {}{project}", image.fingerprint, target.server, target.secret);
-        self.pulls.lock().unwrap().push(to);
+        self.pulls.lock().push(to);
         Ok(())
     }
 }

@@ -1,7 +1,7 @@
 //! Storage volumes of members that only exist as records: their port, and what their owners report.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
 use async_trait::async_trait;
 use basalt_model::command::VolumeCommand;
@@ -11,6 +11,7 @@ use basalt_model::{Cluster, Command, Fingerprint, PoolName, StateView, VolumeId,
 use basalt_port::PortError;
 use basalt_port::volumes::{IncomingVolume, VolumeUpload, VolumeUsage, Volumes};
 use bytes::Bytes;
+use parking_lot::Mutex;
 use tokio::sync::oneshot;
 
 use crate::world::LocalCluster;
@@ -80,12 +81,12 @@ impl FakeVolumes {
 #[async_trait]
 impl Volumes for FakeVolumes {
     async fn usage(&self, id: VolumeId) -> Result<Option<VolumeUsage>, PortError> {
-        let size = self.uploads.lock().unwrap().get(&id).map(|length| *length as u64);
+        let size = self.uploads.lock().get(&id).map(|length| *length as u64);
         Ok(Some(VolumeUsage { used: 4096, size }))
     }
 
     async fn bytes_to_move(&self, _: VolumeId, _: basalt_model::NodeId, _: &PoolName) -> Option<u64> {
-        self.stalled.lock().unwrap().take()?.send(()).unwrap();
+        self.stalled.lock().take()?.send(()).unwrap();
         std::future::pending().await
     }
 
@@ -112,11 +113,11 @@ impl Volumes for FakeVolumes {
     }
 
     async fn images(&self, _: &PoolName) -> Vec<Fingerprint> {
-        self.images.lock().unwrap().clone()
+        self.images.lock().clone()
     }
 
     async fn remove_image(&self, _: &PoolName, fingerprint: &Fingerprint) -> Result<(), PortError> {
-        self.images.lock().unwrap().retain(|held| held != fingerprint);
+        self.images.lock().retain(|held| held != fingerprint);
         Ok(())
     }
 
@@ -148,7 +149,7 @@ impl VolumeUpload for Upload {
 
     async fn finish(self: Box<Self>) -> Result<(u64, Box<dyn IncomingVolume>), PortError> {
         let length = self.content.len();
-        self.letter.uploads.lock().unwrap().insert(self.letter.volume.id, length);
+        self.letter.uploads.lock().insert(self.letter.volume.id, length);
         Ok((length as u64, Box::new(self.letter)))
     }
 }

@@ -4,7 +4,7 @@
 //! Targets called `crowded…` take nothing, and those called `locked…` have another key. Backups of `damaged…` cannot be tried.
 
 use std::path::Path;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
 use async_trait::async_trait;
 use basalt_model::backup_target::BackupTarget;
@@ -15,6 +15,7 @@ use basalt_port::backup_targets::{BackupTargets, Stored, StoredFile, StoredSerie
 use basalt_port::backups::{BackupFile, Backups};
 use basalt_port::files::FileError;
 use basalt_types::backup_file::Index;
+use parking_lot::Mutex;
 
 use crate::archives::FakeBackups;
 use crate::world::LocalCluster;
@@ -30,7 +31,7 @@ pub(crate) struct FakeBackupTargets {
 
 /// Returns the owners' next reports on scheduled backups, and stores those backups.
 pub(crate) fn reports(view: &StateView, held: &Mutex<Held>) -> Vec<Command> {
-    let mut held = held.lock().unwrap();
+    let mut held = held.lock();
     let report = |((volume, backup_target), id): ((VolumeId, BackupTargetName), SnapshotId)| {
         let backup = view.backups.get(&(volume, id)).filter(|backup| backup.is_ready())?;
         let failed = backup_target.as_str().starts_with("crowded").then(|| "no space".to_owned());
@@ -84,7 +85,7 @@ impl BackupTargets for FakeBackupTargets {
     }
 
     async fn list(&self, backup_target: &BackupTargetName) -> Result<Vec<StoredSeries>, PortError> {
-        let held = self.held.lock().unwrap();
+        let held = self.held.lock();
         Ok(held.iter().filter(|((_, of), _)| of == backup_target).map(|(_, series)| series.clone()).collect())
     }
 
@@ -112,7 +113,7 @@ impl BackupTargets for FakeBackupTargets {
     }
 
     async fn remove(&self, backup_target: &BackupTargetName, id: &str) -> Result<(), PortError> {
-        let mut held = self.held.lock().unwrap();
+        let mut held = self.held.lock();
         for (_, series) in held.iter_mut().filter(|((_, of), _)| of == backup_target) {
             match series.backups.iter().position(|backup| backup.id == id) {
                 Some(0) if series.backups.len() > 1 => return Err(PortError::Conflict("others build on it".into())),

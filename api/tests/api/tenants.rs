@@ -32,12 +32,12 @@ async fn images_of_a_tenant_count_whether_or_not_it_shares_them() {
         let world = World::of(1).await;
         let tenant = tenant(&world, json!({"limits.disk": "100B", "features.images": has_own})).await;
         let client = world.client();
-        world.remotes.images.lock().unwrap().insert("first".into(), &[b'a'; 60]);
+        world.remotes.images.lock().insert("first".into(), &[b'a'; 60]);
         let first = json!({"source": {"type": "image", "server": "https://far", "alias": "first"}});
         client.done(tenant.post("/1.0/images?project=lab", first).await).await;
         let refused = upload(&tenant, "/1.0/images", vec![b'b'; 60]).await.error(400);
         assert!(refused.contains("limits.disk") && refused.contains("40 bytes"), "{refused}");
-        world.remotes.images.lock().unwrap().insert("big".into(), &[b'c'; 60]);
+        world.remotes.images.lock().insert("big".into(), &[b'c'; 60]);
         let source = json!({"type": "image", "server": "https://far", "alias": "big"});
         let refused = client.fails(tenant.post("/1.0/images?project=lab", json!({"source": source})).await).await;
         assert!(refused.contains("limits.disk"), "{refused}");
@@ -53,7 +53,7 @@ async fn a_tenant_only_caches_downloads_in_the_default_project() {
     let client = world.client();
     let tenant = tenant(&world, json!({"features.images": "false"})).await;
     world.create_on("a", false, "?project=lab").await;
-    world.remotes.images.lock().unwrap().insert("tiny".into(), b"tiny");
+    world.remotes.images.lock().insert("tiny".into(), b"tiny");
     let far = json!({"type": "image", "server": "https://far", "alias": "tiny"});
     let pushed = json!({"type": "image", "mode": "push", "fingerprint": basalt_port::secret::sha256(b"own").as_str()});
     upload(&tenant, "/1.0/images", b"own".to_vec()).await.error(403);
@@ -182,10 +182,10 @@ async fn the_policy_of_a_tenant_also_holds_for_later_updates_of_its_image() {
     let tenant = tenant(&world, json!({"restricted.images.servers": "far", "features.images": "false"})).await;
     let client = world.client();
     let policy = || {
-        let policy = std::mem::take(&mut *world.remotes.policy.lock().unwrap());
+        let policy = std::mem::take(&mut *world.remotes.policy.lock());
         (policy.listed == Some(["far".to_owned()].into()), policy.public_only)
     };
-    world.remotes.images.lock().unwrap().insert("tiny".into(), b"first");
+    world.remotes.images.lock().insert("tiny".into(), b"first");
     let body = json!({"source": {"type": "image", "server": "https://far", "alias": "tiny"}, "auto_update": true});
     client.done(tenant.post("/1.0/images?project=lab", body.clone()).await).await;
     assert_eq!(policy(), (true, true));
@@ -204,7 +204,7 @@ async fn the_policy_of_a_tenant_holds_for_pushes_and_copies() {
     client.done(upload(&tenant, "/1.0/images", b"first".to_vec()).await).await;
     let export = format!("/1.0/images/{}/export?project=lab", basalt_port::secret::sha256(b"first"));
     client.done(tenant.post(&export, json!({"target": "https://far", "secret": "s"})).await).await;
-    assert!(world.remotes.policy.lock().unwrap().public_only);
+    assert!(world.remotes.policy.lock().public_only);
 
     world.create_on("a", false, "?project=lab").await;
     tenant.post(&format!("{VOLUMES}?project=lab"), json!({"name": "a"})).await.ok();

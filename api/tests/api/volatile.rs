@@ -115,9 +115,9 @@ async fn a_member_that_is_behind_brings_no_old_values_back() {
     set(&world, "a", IDS, "1000000").await;
     let older = world.state();
     set(&world, "a", IDS, "2000000").await;
-    *world.shared.behind.lock().unwrap() = Some(older);
+    *world.shared.behind.lock() = Some(older);
     client.patch(A, json!({"config": {"user.a": "b"}})).await.ok();
-    *world.shared.behind.lock().unwrap() = None;
+    *world.shared.behind.lock() = None;
     let now = config(client, A).await;
     assert_eq!((&now["user.a"], &now[IDS]), (&json!("b"), &json!("2000000")));
 }

@@ -116,7 +116,7 @@ async fn volumes_of_every_kind_are_listed() {
     let image = client.request(Method::POST, "/1.0/images").header("content-type", "application/octet-stream");
     let image = client.done(client.send(image.body("an image".into()).unwrap()).await).await;
     let fingerprint = image.metadata.unwrap()["fingerprint"].as_str().unwrap().to_owned();
-    world.nodes[0].volumes.images.lock().unwrap().push(Fingerprint::new(fingerprint.as_str()).unwrap());
+    world.nodes[0].volumes.images.lock().push(Fingerprint::new(fingerprint.as_str()).unwrap());
 
     const POOL: &str = "/1.0/storage-pools/default/volumes";
     let all = client.get(&format!("{POOL}?recursion=1")).await.ok();

@@ -65,7 +65,7 @@ fn sample(world: &World, name: &str, cpu: f32) {
     let interfaces = vec![LiveInterface { addresses, ..LiveInterface::default() }];
     let rates = Some(Rates { cpu, sent: 500.0, ..Rates::default() });
     let live = LiveState { memory: 4096, interfaces, rates, ..LiveState::default() };
-    world.telemetry.0.lock().unwrap().insert(id(world, name), live);
+    world.telemetry.0.lock().insert(id(world, name), live);
 }
 
 #[tokio::test]
@@ -76,7 +76,7 @@ async fn a_snapshot_is_followed_by_changed_rows() {
     world.create("db", false).await;
     client.patch("/1.0/profiles/default", json!({"config": {"user.tags": "prod, eu", "limits.cpu": "2"}})).await.ok();
     sample(&world, "web", 0.5);
-    world.telemetry.4.lock().unwrap().insert(id(&world, "web"), vec![(NodeId(1), 42)]);
+    world.telemetry.4.lock().insert(id(&world, "web"), vec![(NodeId(1), 42)]);
     let rounds = world.telemetry.rounds();
     let mut table = Watcher::new(client.websocket("/1.0/instance-watch").await.unwrap()).await;
     let second = Watcher::new(client.websocket("/1.0/instance-watch?all-projects=true").await.unwrap()).await;
@@ -172,7 +172,7 @@ async fn a_plan_says_when_its_size_is_only_a_sample() {
     world.create_on("web", true, "?target=node1").await;
     let plan = async || world.client().post("/1.0/instances/web/plan?target=node2", json!({})).await.ok();
     assert_eq!(plan().await.get("size_is_fallback"), None, "there is no size");
-    world.telemetry.0.lock().unwrap().insert(id(&world, "web"), LiveState { disk_used: 77, ..LiveState::default() });
+    world.telemetry.0.lock().insert(id(&world, "web"), LiveState { disk_used: 77, ..LiveState::default() });
     let sampled = plan().await;
     assert_eq!((&sampled["size"], &sampled["size_is_fallback"]), (&json!(77), &json!(true)));
 }
@@ -215,7 +215,7 @@ async fn history_follows_an_instance_and_is_deleted_with_it() {
     client.get("/1.0/cluster/members/node9/history").await.error(404);
 
     client.done(client.post("/1.0/instances/web?target=node1", json!({"migration": true})).await).await;
-    world.telemetry.0.lock().unwrap().clear();
+    world.telemetry.0.lock().clear();
     first.pass(begun + 310).await;
     let day = read("/1.0/instances/web/history?range=day").await;
     assert_eq!((known(&day.cpu), known(&day.cpu_peak)), (vec![2.0, 0.5], vec![3.0, 0.5]));

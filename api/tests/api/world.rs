@@ -2,8 +2,8 @@
 //! what owners would do.
 
 use std::path::PathBuf;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use async_trait::async_trait;
@@ -26,6 +26,7 @@ use basalt_model::{
     StateView, Timestamp, Version,
 };
 use basalt_service::{Ports, TaskContext};
+use parking_lot::Mutex;
 use tokio::net::UnixListener;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
@@ -80,7 +81,7 @@ impl Cluster for LocalCluster {
         // Reaching the leader takes time, during which others may propose.
         tokio::task::yield_now().await;
         let version = {
-            let mut state = self.shared.state.lock().unwrap();
+            let mut state = self.shared.state.lock();
             state.apply(&command)?;
             assert_eq!(basalt_model::invariant::check(&state), Vec::<String>::new(), "{command:?}");
             let version = self.shared.view.borrow().version.next();
@@ -92,7 +93,7 @@ impl Cluster for LocalCluster {
     }
 
     fn view(&self) -> StateView {
-        let behind = self.shared.behind.lock().unwrap().clone();
+        let behind = self.shared.behind.lock().clone();
         behind.unwrap_or_else(|| self.view.borrow().clone())
     }
 
@@ -294,12 +295,12 @@ impl World {
 
     /// Sets the cluster's feature level from the next change on, to store values that only a lower level accepts.
     pub(crate) fn set_level(&self, level: u32) {
-        self.shared.state.lock().unwrap().feature_level = level;
+        self.shared.state.lock().feature_level = level;
     }
 
     /// Changes the driver of the pool `default`, which begins as `dir`.
     pub(crate) fn set_default_driver(&self, kind: basalt_model::pool::PoolKind) {
-        let mut state = self.shared.state.lock().unwrap();
+        let mut state = self.shared.state.lock();
         let name = PoolName::new("default").unwrap();
         let pool = Pool { kind, ..state.pools.get(&name).unwrap().clone() };
         state.pools.insert(name, pool);

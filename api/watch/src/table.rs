@@ -10,9 +10,10 @@ mod feed;
 mod listener;
 mod row;
 
-use std::sync::{Arc, Mutex, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 
 use basalt_service::{Call, Error};
+use parking_lot::Mutex;
 use tokio::sync::watch;
 
 use feed::Frame;
@@ -33,7 +34,7 @@ impl InstanceTable {
     pub fn listen(&self, call: &Call) -> Result<Listener, Error> {
         let named = call.projects()?;
         let project = if call.parameters.all_projects { None } else { named.into_iter().next() };
-        let mut running = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut running = self.0.lock();
         let frames = running.upgrade().filter(|frames| frames.has_changed().is_ok()).unwrap_or_else(|| {
             let (sender, frames) = watch::channel(None);
             call.tasks.spawner.spawn("instance table", feed::run(call.service.clone(), sender));

@@ -20,7 +20,7 @@ pub mod protocol;
 mod receive;
 mod send;
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 use async_trait::async_trait;
 use basalt_port::PortError;
@@ -31,6 +31,7 @@ use basalt_remote::meter::Meter;
 use basalt_runtime::{ExecError, chain};
 use basalt_transfer::external::IncomingVolumes;
 use basalt_transfer::volume::VolumeSender;
+use parking_lot::Mutex;
 
 use crate::protocol::header::Form;
 
@@ -77,7 +78,7 @@ fn form(payload_kind: PayloadKind) -> Form {
 
 /// Adds transferred bytes to the progress meter.
 fn add(meter: &Mutex<Meter<'_>>, bytes: u64) {
-    let mut meter = meter.lock().unwrap_or_else(PoisonError::into_inner);
+    let mut meter = meter.lock();
     meter.add(usize::try_from(bytes).unwrap_or(usize::MAX));
 }
 

@@ -7,7 +7,7 @@
 mod tree;
 
 use std::io;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
@@ -26,6 +26,7 @@ use basalt_storage::{Attached, Build, NewVolume, Point, Progress, Selection, Sto
 use basalt_transfer::external::{Fill, IncomingVolumes};
 use basalt_transfer::{Connection, FetchOptions, Link, Scratch, StreamFormat, Target, fetch};
 use basalt_types::backup_file::{Config, Index};
+use parking_lot::Mutex;
 use tokio::fs::File;
 use tokio::io::DuplexStream;
 
@@ -344,7 +345,7 @@ struct SingleConnection(Mutex<Option<DuplexStream>>);
 #[async_trait]
 impl Link for SingleConnection {
     async fn open(&self) -> io::Result<Box<dyn Connection>> {
-        let connection = self.0.lock().unwrap_or_else(PoisonError::into_inner).take();
+        let connection = self.0.lock().take();
         match connection {
             Some(connection) => Ok(Box::new(connection)),
             None => Err(io::Error::new(io::ErrorKind::ConnectionAborted, "the other cluster disconnected")),
@@ -352,7 +353,7 @@ impl Link for SingleConnection {
     }
 
     fn is_spent(&self) -> bool {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).is_none()
+        self.0.lock().is_none()
     }
 }
 

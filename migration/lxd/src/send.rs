@@ -2,7 +2,7 @@
 
 use std::io;
 use std::path::PathBuf;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 use basalt_model::keys::pool::transfer_rate;
@@ -16,6 +16,7 @@ use basalt_step::port_error::{error, refused};
 use basalt_storage::{Point, Store, TreeView, disk_of};
 use basalt_transfer::Sessions;
 use basalt_types::{Map, instance, volume};
+use parking_lot::Mutex;
 use tokio::fs::File;
 
 use crate::confined::{Job, VOLUME};

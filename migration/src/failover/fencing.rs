@@ -8,8 +8,8 @@
 //! Paused guests are stopped as well, and lose their memory like the others.
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::sync::{Arc, PoisonError};
 use std::time::Duration;
 
 use basalt_driver::Error;
@@ -36,11 +36,11 @@ impl Guarded {
     }
 
     fn contains(&self, id: InstanceId) -> bool {
-        self.guests.lock().unwrap_or_else(PoisonError::into_inner).contains(&id)
+        self.guests.lock().contains(&id)
     }
 
     fn set(&self, guests: BTreeSet<InstanceId>) {
-        *self.guests.lock().unwrap_or_else(PoisonError::into_inner) = guests;
+        *self.guests.lock() = guests;
     }
 }
 

@@ -10,7 +10,7 @@
 //! **Failure.** Only this module reports a VM as sent, so until then it may resume here. A restarted agent does not
 //! know what its predecessor reported: it has the migration aborted first, and the next pass resumes the VM.
 
-use std::sync::{Arc, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use basalt_driver::{ByteStream, InstanceDriver, Lines, Sending, State};
@@ -105,7 +105,7 @@ pub async fn hardware(agent: &dyn Agent, migration_id: OutgoingId) -> Result<Opt
 pub fn accept_connection(agent: Arc<dyn Agent>, migration_id: OutgoingId, line: Line, stream: Box<dyn ByteStream>) {
     let ctx = agent.migration();
     let lines = {
-        let mut waiting = ctx.outgoing_migrations.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut waiting = ctx.outgoing_migrations.0.lock();
         // Migrations that have ended will never get their remaining connections.
         let view = ctx.cluster.view();
         waiting.retain(|held, _| *held == migration_id || outgoing_move(&view, ctx, *held).is_ok());

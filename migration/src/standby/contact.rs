@@ -3,10 +3,10 @@
 //!
 //! The owner's health in the cluster state is unsuitable for this: it changes late, and not at all without a leader.
 
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use basalt_model::NodeId;
+use parking_lot::Mutex;
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::context::Context;
@@ -36,23 +36,19 @@ impl Contact {
         Contact { owner, outages: Mutex::default() }
     }
 
-    fn outages(&self) -> MutexGuard<'_, Outages> {
-        self.outages.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     pub(super) fn is_lost(&self) -> bool {
-        self.outages().since.is_some()
+        self.outages.lock().since.is_some()
     }
 
     /// How long the round has waited.
     pub(super) fn waited(&self) -> Duration {
-        let outages = self.outages();
+        let outages = self.outages.lock();
         outages.total + outages.since.map_or(Duration::ZERO, |since| since.elapsed())
     }
 
     /// Records the result of a probe that began at `asked`. Returns the length of the outage that has ended with it.
     pub(super) fn record(&self, answers: bool, asked: Instant) -> Duration {
-        let mut outages = self.outages();
+        let mut outages = self.outages.lock();
         if !answers {
             outages.since.get_or_insert(asked);
             return Duration::ZERO;

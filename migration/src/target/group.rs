@@ -2,8 +2,6 @@
 //!
 //! **Failure.** After a restart, each task finds or fetches its volumes again.
 
-use std::sync::PoisonError;
-
 use basalt_model::instance::Instance;
 use basalt_model::{ClusterState, Epoch, InstanceId};
 
@@ -11,7 +9,7 @@ use crate::state::Arrived;
 
 impl Arrived {
     pub(super) fn contains(&self, id: InstanceId, target_epoch: Epoch) -> bool {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).get(&id) == Some(&target_epoch)
+        self.0.lock().get(&id) == Some(&target_epoch)
     }
 
     /// Records that an instance has arrived, and returns whether all that move with it have.
@@ -20,7 +18,7 @@ impl Arrived {
         if others.is_empty() {
             return true;
         }
-        let mut arrived = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut arrived = self.0.lock();
         // The view may be older than another group's move, so only what it shows as committed or deleted is dropped.
         arrived.retain(|id, epoch| {
             let owner = view.instances.get(id).and_then(|found| found.placement.owner());

@@ -9,7 +9,7 @@
 
 use std::collections::BTreeMap;
 use std::fmt::Debug;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
@@ -18,6 +18,7 @@ use basalt_model::{Cluster, ClusterState, VolumeId};
 use basalt_step::StepError;
 use basalt_storage::image::reserve;
 use basalt_storage::{NewVolume, Store};
+use parking_lot::Mutex;
 use tokio::sync::{oneshot, watch};
 
 /// How long the agent waits for the offer: it follows at once on the proposal that the agent has seen.
@@ -57,7 +58,7 @@ struct Withdrawal<'a>(&'a IncomingVolumes, VolumeId);
 
 impl Drop for Withdrawal<'_> {
     fn drop(&mut self) {
-        self.0.offers().remove(&self.1);
+        self.0.offers.lock().remove(&self.1);
     }
 }
 
@@ -65,10 +66,6 @@ impl IncomingVolumes {
     /// Creates the rendezvous point for the agent and the requests that carry content.
     pub fn new(cluster: Arc<dyn Cluster>) -> Self {
         IncomingVolumes { cluster, offers: Mutex::default(), done: Mutex::default(), offered: watch::channel(()).0 }
-    }
-
-    fn offers(&self) -> MutexGuard<'_, BTreeMap<VolumeId, Offer>> {
-        self.offers.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Passes content to the agent for a volume whose origin or work is waiting to receive it. An instance's root
@@ -80,7 +77,7 @@ impl IncomingVolumes {
     pub async fn offer(&self, id: VolumeId, content: Box<dyn Fill>) -> Result<(), StepError> {
         let (filled, result) = oneshot::channel();
         {
-            let mut offers = self.offers();
+            let mut offers = self.offers.lock();
             if offers.contains_key(&id) {
                 return Err(StepError::Busy("its content is already being sent".into()));
             }
@@ -106,7 +103,7 @@ impl IncomingVolumes {
     /// Refreshes a volume like [`accept`](Self::accept). The request is repeated if its execution could not be reported
     /// to the cluster. The content is not.
     pub async fn refresh(&self, store: &Store, to: &NewVolume, request: u64) -> Result<(), StepError> {
-        let done = || self.done.lock().unwrap_or_else(PoisonError::into_inner);
+        let done = || self.done.lock();
         if done().get(&to.id) == Some(&request) {
             return Ok(());
         }
@@ -141,7 +138,7 @@ impl IncomingVolumes {
     async fn next(&self, id: VolumeId) -> Offer {
         let mut offered = self.offered.subscribe();
         loop {
-            if let Some(offer) = self.offers().remove(&id) {
+            if let Some(offer) = self.offers.lock().remove(&id) {
                 return offer;
             }
             // The sender lives as long as this value, so this cannot fail.

@@ -1,8 +1,9 @@
 //! Rate limits of transfers.
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use tokio::time::Instant;
 
 /// Paces chunks so that a transfer keeps to a rate. Clones share the same limit.
@@ -19,12 +20,12 @@ struct Pace {
 
 impl Limit {
     pub(crate) fn set(&self, rate: Option<u64>) {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).rate = rate.filter(|rate| *rate > 0);
+        self.0.lock().rate = rate.filter(|rate| *rate > 0);
     }
 
     /// Accounts for these bytes, and returns how long to wait before sending them.
     pub(crate) fn take(&self, bytes: usize) -> Duration {
-        let mut pace = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut pace = self.0.lock();
         let Some(rate) = pace.rate else { return Duration::ZERO };
         let now = Instant::now();
         let begin = pace.due.map_or(now, |due| due.max(now));

@@ -9,12 +9,13 @@
 use std::collections::BTreeMap;
 use std::fmt::{self, Debug};
 use std::io;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use async_trait::async_trait;
 use basalt_model::VolumeId;
 use basalt_runtime::{OnExit, Shutdown, Supervisor, chain};
+use parking_lot::Mutex;
 use tokio::sync::mpsc;
 use tokio::time::timeout;
 use uuid::Uuid;
@@ -53,7 +54,7 @@ pub struct Sessions {
 
 impl Debug for Sessions {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Sessions").field("open", &self.lock().len()).finish_non_exhaustive()
+        f.debug_struct("Sessions").field("open", &self.open.lock().len()).finish_non_exhaustive()
     }
 }
 
@@ -61,10 +62,6 @@ impl Sessions {
     /// `scratch` records the temporary snapshots that the sessions take.
     pub fn new(library: Arc<dyn Library>, scratch: Scratch, supervisor: Supervisor) -> Arc<Self> {
         Arc::new(Sessions { library, scratch, supervisor, open: Mutex::default(), latest: Mutex::default() })
-    }
-
-    fn lock(&self) -> MutexGuard<'_, OpenSessions> {
-        self.open.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Serves a connection from a receiver.
@@ -77,7 +74,7 @@ impl Sessions {
     pub fn accept_once(self: Arc<Self>, connection: Box<dyn Connection>) {
         self.supervisor.clone().spawn("volume connection", OnExit::Log, async move {
             self.clone().greet(connection).await;
-            self.lock().clear();
+            self.open.lock().clear();
         });
     }
 
@@ -108,7 +105,7 @@ impl Sessions {
 
     /// Returns the channel that passes connections to a session. Starts an unknown session if `is_new`.
     fn find(self: &Arc<Self>, id: Uuid, is_new: bool) -> Option<mpsc::Sender<GreetedConnection>> {
-        let mut open = self.lock();
+        let mut open = self.open.lock();
         if !is_new || open.contains_key(&id) {
             return open.get(&id).cloned();
         }
@@ -117,7 +114,7 @@ impl Sessions {
         let sessions = self.clone();
         self.supervisor.spawn("send volume", OnExit::Log, async move {
             sessions.run(id, connections).await;
-            sessions.lock().remove(&id);
+            sessions.open.lock().remove(&id);
         });
         Some(arrived)
     }
@@ -148,7 +145,7 @@ impl Sessions {
     /// Ends the earlier session for the same destination volume. Its receiver was restarted, and must not wait for a
     /// lock that its own old session holds.
     fn end_earlier(&self, to: VolumeId, window: &Arc<Window>) {
-        let mut latest = self.latest.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut latest = self.latest.lock();
         latest.retain(|_, window| window.strong_count() > 0);
         let earlier = latest.insert(to, Arc::downgrade(window));
         drop(latest);

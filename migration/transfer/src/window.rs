@@ -5,11 +5,11 @@
 
 use std::collections::VecDeque;
 use std::io;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
 use bytes::Bytes;
+use parking_lot::Mutex;
 use tokio::sync::Notify;
 
 use crate::frame::{MAX_PAYLOAD, bad};
@@ -60,13 +60,9 @@ pub(crate) enum Due {
 
 /// The application's side.
 impl Window {
-    fn lock(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Waits until another chunk may be written.
     pub(crate) fn poll_space(&self, cx: &Context<'_>) -> Poll<io::Result<()>> {
-        let mut state = self.lock();
+        let mut state = self.state.lock();
         if state.is_over {
             return Poll::Ready(Err(io::Error::new(io::ErrorKind::BrokenPipe, "the transfer has ended")));
         }
@@ -78,7 +74,7 @@ impl Window {
     }
 
     pub(crate) fn push(&self, chunk: Bytes) {
-        let mut state = self.lock();
+        let mut state = self.state.lock();
         state.kept_bytes += chunk.len();
         state.kept.push_back(chunk);
         drop(state);
@@ -87,12 +83,12 @@ impl Window {
 
     /// Records that the application has finished writing.
     pub(crate) fn written(&self) {
-        self.lock().is_written = true;
+        self.state.lock().is_written = true;
     }
 
     /// The next chunk that has arrived; `None` once the streams have ended.
     pub(crate) fn poll_next(&self, cx: &Context<'_>) -> Poll<Option<Bytes>> {
-        let mut state = self.lock();
+        let mut state = self.state.lock();
         if let Some(chunk) = state.queue.pop_front() {
             state.queued_bytes -= chunk.len();
             state.used += 1;
@@ -109,13 +105,13 @@ impl Window {
 
     /// Records that the application needs nothing more. The connection then sends `Done`, and ends.
     pub(crate) fn done(&self) {
-        self.lock().is_done = true;
+        self.state.lock().is_done = true;
         self.changed.notify_one();
     }
 
     /// Ends both streams.
     pub(crate) fn end(&self) {
-        let mut state = self.lock();
+        let mut state = self.state.lock();
         state.is_over = true;
         let wakers = [state.writer.take(), state.reader.take()];
         drop(state);
@@ -128,7 +124,7 @@ impl Window {
         loop {
             // Register before checking the flag, so that no notification is missed.
             let ended = self.ended.notified();
-            if self.lock().is_over {
+            if self.state.lock().is_over {
                 return;
             }
             ended.await;
@@ -145,7 +141,7 @@ impl Window {
 
     /// Waits until the application needs nothing more, while there is no connection.
     pub(crate) async fn until_done(&self) {
-        while !self.lock().is_done {
+        while !self.state.lock().is_done {
             self.changed().await;
         }
     }
@@ -153,7 +149,7 @@ impl Window {
     /// Returns what to send next on a connection that has carried the chunks below `next`, and has acknowledged those
     /// below `reported`.
     pub(crate) fn due(&self, next: u64, reported: u64) -> io::Result<Due> {
-        let state = self.lock();
+        let state = self.state.lock();
         let place = next.checked_sub(state.first).ok_or_else(|| bad("acknowledges data that was never sent"))?;
         let chunk = usize::try_from(place).ok().and_then(|place| state.kept.get(place));
         Ok(match chunk {
@@ -166,23 +162,23 @@ impl Window {
 
     /// Whether the chunk with this number can be sent next.
     pub(crate) fn has(&self, next: u64) -> bool {
-        let state = self.lock();
+        let state = self.state.lock();
         (state.first..=state.first + state.kept.len() as u64).contains(&next)
     }
 
     /// Number of chunks that have arrived.
     pub(crate) fn received(&self) -> u64 {
-        self.lock().received
+        self.state.lock().received
     }
 
     /// Number of chunks that the application has read.
     pub(crate) fn used(&self) -> u64 {
-        self.lock().used
+        self.state.lock().used
     }
 
     /// A counter that grows with each chunk that is received here or acknowledged by the other end.
     pub(crate) fn position(&self) -> u64 {
-        let state = self.lock();
+        let state = self.state.lock();
         state.first + state.received
     }
 
@@ -199,19 +195,19 @@ impl Window {
     }
 
     fn waits_for_other_end(&self) -> bool {
-        let state = self.lock();
+        let state = self.state.lock();
         !state.kept.is_empty() || state.reader.is_some()
     }
 
     /// Whether the application has finished writing, and the other end has acknowledged everything.
     pub(crate) fn is_delivered(&self) -> bool {
-        let state = self.lock();
+        let state = self.state.lock();
         state.is_written && state.kept.is_empty()
     }
 
     /// Takes a chunk from the connection.
     pub(crate) fn accept(&self, number: u64, chunk: Bytes) -> io::Result<()> {
-        let mut state = self.lock();
+        let mut state = self.state.lock();
         if number != state.received || state.queued_bytes > WINDOW_SIZE + MAX_PAYLOAD {
             return Err(bad("arrived out of order or too early"));
         }
@@ -226,7 +222,7 @@ impl Window {
 
     /// Drops the chunks below `upto`, which the other end has acknowledged.
     pub(crate) fn confirm(&self, upto: u64) -> io::Result<()> {
-        let mut state = self.lock();
+        let mut state = self.state.lock();
         while state.first < upto {
             let Some(chunk) = state.kept.pop_front() else { return Err(bad("acknowledges data that was never sent")) };
             state.kept_bytes -= chunk.len();

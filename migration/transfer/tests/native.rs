@@ -4,7 +4,7 @@
 mod numbered;
 
 use std::path::PathBuf;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
 use async_trait::async_trait;
 use basalt_model::{Epoch, SnapshotId, VolumeId};
@@ -14,6 +14,7 @@ use basalt_transfer::{
     Error, FetchOptions, Freeze, Library, LocalLink, Refusal, Request, Scratch, Sessions, StreamFormat, Target,
     VolumeExport, fetch,
 };
+use parking_lot::Mutex;
 use uuid::Uuid;
 
 /// Exports every volume of a pool.
@@ -27,7 +28,7 @@ struct Exporter {
 #[async_trait]
 impl Library for Exporter {
     async fn export_volume(&self, request: &Request) -> Result<VolumeExport, Refusal> {
-        *self.replaced.lock().unwrap() = request.replaces.clone();
+        *self.replaced.lock() = request.replaces.clone();
         Ok(VolumeExport {
             store: self.store.clone(),
             freeze: Freeze::Always,
@@ -91,7 +92,7 @@ async fn a_copy_that_was_compared_is_followed_by_streams_once_all_of_it_has_come
     assert_eq!(bench.far.volumes.find(bench.copy).await.unwrap().unwrap().epoch, Epoch(1), "it is as it was");
     let states = bench.far.snapshots.guids(bench.copy).await.unwrap();
     bench.follow(2, false, StreamFormat::Native).await.unwrap();
-    let replaced = bench.exporter.replaced.lock().unwrap().clone();
+    let replaced = bench.exporter.replaced.lock().clone();
     assert_eq!(replaced, states.into_iter().map(|(_, guid)| guid).collect::<Vec<_>>(), "they are kept until then");
     bench.follow(2, true, StreamFormat::Native).await.unwrap();
 }

@@ -10,7 +10,7 @@ use std::collections::BTreeMap;
 use std::io::Cursor;
 use std::panic::AssertUnwindSafe;
 use std::path::Path;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
 use async_trait::async_trait;
 use basalt_backup::archive::{self, BackupFile, Export, Part, Streams, Subject};
@@ -30,6 +30,7 @@ use basalt_transfer::{
     fetch,
 };
 use futures_util::FutureExt;
+use parking_lot::Mutex;
 use rand::SeedableRng;
 use rand::rngs::StdRng;
 use uuid::Uuid;
@@ -84,7 +85,7 @@ async fn run(kind: PoolKind) {
         if AssertUnwindSafe(Box::pin(case.run())).catch_unwind().await.is_err() {
             faults.push(format!("{data:?}: panicked"));
         }
-        faults.extend(case.faults.into_inner().unwrap().iter().map(|fault| format!("{data:?}: {fault}")));
+        faults.extend(case.faults.into_inner().iter().map(|fault| format!("{data:?}: {fault}")));
         for store in [&near, &far] {
             for volume in store.volumes.list().await.unwrap() {
                 store.volumes.destroy(volume.id).await.unwrap();
@@ -202,7 +203,7 @@ impl Case<'_> {
             _ => 16 << 10,
         };
         let found = tree::difference(&self.states[state].1, &self.contents(&view), slack);
-        self.faults.lock().unwrap().extend(found.map(|found| format!("{what}, state {state}: {found}")));
+        self.faults.lock().extend(found.map(|found| format!("{what}, state {state}: {found}")));
     }
 
     /// Brings a copy up to date.

@@ -20,13 +20,14 @@ mod steps;
 mod task;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use basalt_model::volume::CustomVolume;
 use basalt_model::{ClusterState, Epoch, Generation, NodeId, PoolName, StateView, VolumeId};
 use basalt_runtime::OnExit;
 use basalt_step::StepError;
 use basalt_storage::Accounting;
+use parking_lot::Mutex;
 use tokio::sync::watch;
 
 use crate::Agent;
@@ -42,12 +43,6 @@ pub(super) struct Volumes {
     unknown: Mutex<BTreeMap<VolumeId, bool>>,
     /// Volumes that were deleted while this member was away, or that a move has left here, with their pools.
     leftovers: Mutex<BTreeMap<VolumeId, PoolName>>,
-}
-
-impl Volumes {
-    fn leftovers(&self) -> MutexGuard<'_, BTreeMap<VolumeId, PoolName>> {
-        self.leftovers.lock().unwrap_or_else(PoisonError::into_inner)
-    }
 }
 
 /// A configuration generation, and the result of applying its size to the volume.
@@ -132,7 +127,7 @@ impl Agent {
         let may_be_handed = now.has_shared_pools() && before.volumes != now.volumes;
         let moved = moved.chain(may_be_handed.then(|| before.volumes.keys()).into_iter().flatten());
         for volume in moved.filter(has_left).filter_map(|id| before.volumes.get(id)) {
-            self.volumes.leftovers().insert(volume.id, volume.pool.clone());
+            self.volumes.leftovers.lock().insert(volume.id, volume.pool.clone());
             self.wake_volume(volume.id);
         }
     }
@@ -148,9 +143,9 @@ impl Agent {
         let foreign_volumes = found.into_iter().filter(|(id, pool)| !belongs_on_member(&view, self.ctx.me, *id, pool));
         let (leftovers, foreign_volumes): (BTreeMap<_, _>, BTreeMap<_, _>) =
             foreign_volumes.partition(|(id, _)| view.may_remove(*id, Epoch::default()));
-        self.volumes.leftovers().clone_from(&leftovers);
+        self.volumes.leftovers.lock().clone_from(&leftovers);
         leftovers.into_keys().for_each(|id| self.wake_volume(id));
-        let mut unknown = self.volumes.unknown.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut unknown = self.volumes.unknown.lock();
         let foreign_volumes: BTreeMap<VolumeId, bool> = foreign_volumes
             .into_iter()
             .map(|(id, pool)| {

@@ -34,7 +34,7 @@ mod volatile;
 pub mod volume;
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use basalt_driver::{Drivers, InstanceDriver};
@@ -58,6 +58,7 @@ pub use instance::boot::HostBoot;
 pub use instance::sample::Samples;
 pub use network::bridges::Networks;
 pub use network::ovn::Overlay;
+use parking_lot::Mutex;
 use tokio::sync::{Semaphore, broadcast, mpsc};
 
 use crate::metrics::AgentMetrics;
@@ -337,13 +338,13 @@ impl Agent {
 
     /// Whether `boot.autorestart` may start the guest again: at most 10 times per minute.
     fn restart_budget(&self, id: InstanceId) -> bool {
-        let restarts = self.restarts.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
+        let restarts = self.restarts.lock();
         let recent = |at: &&Instant| at.elapsed() < Duration::from_secs(60);
         restarts.get(&id).is_none_or(|times| times.iter().filter(recent).count() < 10)
     }
 
     fn note_restart(&self, id: InstanceId) {
-        let mut restarts = self.restarts.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
+        let mut restarts = self.restarts.lock();
         let times = restarts.entry(id).or_default();
         times.retain(|at| at.elapsed() < Duration::from_secs(60));
         times.push(Instant::now());

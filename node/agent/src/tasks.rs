@@ -9,12 +9,13 @@
 
 use std::collections::BTreeMap;
 use std::fmt::Display;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use basalt_runtime::Backoff;
 use basalt_step::{Pass, StepError};
 use futures_util::FutureExt;
+use parking_lot::Mutex;
 use tokio::sync::Notify;
 
 use crate::Agent;
@@ -33,13 +34,9 @@ impl<K> Default for Tasks<K> {
 }
 
 impl<K: Ord + Copy> Tasks<K> {
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<K, Arc<Notify>>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Wakes the task of `id`. If there is none, returns the signal for a new one, which the caller has to [`run`].
     pub(super) fn wake(&self, id: K) -> Option<Arc<Notify>> {
-        let mut tasks = self.lock();
+        let mut tasks = self.0.lock();
         if let Some(task) = tasks.get(&id) {
             task.notify_one();
             return None;
@@ -54,7 +51,7 @@ impl<K: Ord + Copy> Tasks<K> {
     /// its last pass: then it must continue.
     fn retire(&self, id: K, notify: &Arc<Notify>) -> bool {
         // The lock keeps others from waking the task between the check and the removal.
-        let mut tasks = self.lock();
+        let mut tasks = self.0.lock();
         if notify.notified().now_or_never().is_some() {
             return false;
         }

@@ -5,7 +5,7 @@
 //! direction fails, a warning names the address that does not answer.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use async_trait::async_trait;
@@ -18,6 +18,7 @@ use basalt_model::member::{self, Health, Member};
 use basalt_model::port::{Liveness, Load};
 use basalt_model::{Cluster, Command, NodeId, StateView, Timestamp, WarningId, keys};
 use basalt_runtime::clock::Clock;
+use parking_lot::Mutex;
 
 use crate::{Controller, Wake};
 
@@ -70,12 +71,12 @@ struct Observations {
 impl Heartbeats {
     /// Stores a heartbeat.
     pub fn record(&self, node: NodeId, load: Load) {
-        self.lock().beats.insert(node, (Instant::now(), load));
+        self.0.lock().beats.insert(node, (Instant::now(), load));
     }
 
     /// Stores whether a call to a member was answered.
     pub fn called(&self, node: NodeId, port: Port, answered: bool) {
-        let mut heard = self.lock();
+        let mut heard = self.0.lock();
         let failing = heard.calls.entry((node, port)).or_default();
         *failing = if answered { None } else { failing.or_else(|| Some(Instant::now())) };
     }
@@ -83,36 +84,36 @@ impl Heartbeats {
     /// Stores whether the program of a member is below the feature level of the cluster.
     pub fn set_outdated(&self, node: NodeId, is_outdated: bool) {
         if is_outdated {
-            self.lock().outdated.insert(node);
+            self.0.lock().outdated.insert(node);
         } else {
-            self.lock().outdated.remove(&node);
+            self.0.lock().outdated.remove(&node);
         }
     }
 
     /// How long calls to a port have failed: zero if the last one was answered, `None` before the first one.
     pub fn unanswered(&self, node: NodeId, port: Port) -> Option<Duration> {
-        let failing = *self.lock().calls.get(&(node, port))?;
+        let failing = *self.0.lock().calls.get(&(node, port))?;
         Some(failing.map_or(Duration::ZERO, |since| since.elapsed()))
     }
 
     /// Whether the member has sent a heartbeat since this leadership began.
     pub fn heard(&self, node: NodeId) -> bool {
-        self.lock().beats.contains_key(&node)
+        self.0.lock().beats.contains_key(&node)
     }
 
     /// Whether a heartbeat of the member has arrived after `time`.
     pub fn heard_since(&self, node: NodeId, time: Instant) -> bool {
-        self.lock().beats.get(&node).is_some_and(|(at, _)| *at > time)
+        self.0.lock().beats.get(&node).is_some_and(|(at, _)| *at > time)
     }
 
     /// How long this member has led; `None` while it does not.
     pub fn leading_for(&self) -> Option<Duration> {
-        self.lock().leading_since.map(|since| since.elapsed())
+        self.0.lock().leading_since.map(|since| since.elapsed())
     }
 
     /// Records whether this member leads. Heartbeats of an earlier leadership do not count in a new one.
     fn set_leading(&self, is_leading: bool) {
-        let mut heard = self.lock();
+        let mut heard = self.0.lock();
         if is_leading && heard.leading_since.is_none() {
             *heard = Observations { leading_since: Some(Instant::now()), ..Observations::default() };
         } else if !is_leading {
@@ -122,13 +123,9 @@ impl Heartbeats {
 
     /// Time since the last heartbeat; without one, time since the first call for this member.
     pub(super) fn silence(&self, node: NodeId) -> Duration {
-        let mut heard = self.lock();
+        let mut heard = self.0.lock();
         let since = *heard.expected.entry(node).or_insert_with(Instant::now);
         heard.beats.get(&node).map_or(since, |(at, _)| *at).elapsed()
-    }
-
-    fn lock(&self) -> std::sync::MutexGuard<'_, Observations> {
-        self.0.lock().unwrap_or_else(std::sync::PoisonError::into_inner)
     }
 }
 
@@ -137,7 +134,7 @@ const FIRST_HEARTBEAT_TIMEOUT: Duration = Duration::from_secs(2);
 
 impl Liveness for Heartbeats {
     fn load(&self, node: NodeId) -> Option<Load> {
-        let heard = self.lock();
+        let heard = self.0.lock();
         match heard.beats.get(&node) {
             Some((at, load)) => Some(Load { age: at.elapsed().saturating_sub(heard.slack), ..load.clone() }),
             None => {
@@ -160,7 +157,7 @@ pub struct MemberHealth {
 impl Controller for MemberHealth {
     async fn pass(&mut self, view: &StateView) -> Wake {
         self.heartbeats.set_leading(true);
-        self.heartbeats.lock().slack = interval(view) - HEARTBEAT_INTERVAL;
+        self.heartbeats.0.lock().slack = interval(view) - HEARTBEAT_INTERVAL;
         self.update_health(view).await;
         self.update_warnings(view).await;
         self.remove_expired_tokens(view).await;
@@ -199,7 +196,7 @@ impl MemberHealth {
             return;
         };
         let blocked = |member: &Member| {
-            if self.heartbeats.lock().outdated.contains(&member.id) {
+            if self.heartbeats.0.lock().outdated.contains(&member.id) {
                 let message = format!(
                     "Member {} runs a release below the cluster's feature level {}, and is refused: upgrade it",
                     member.name, view.feature_level
@@ -362,7 +359,7 @@ mod tests {
         let mut health = MemberHealth { cluster: LocalCluster::begun(testing::init()), heartbeats, clock };
         for (members, age) in [(3, 5), (1000, 3)] {
             health.pass(&cluster(members, "20")).await;
-            health.heartbeats.lock().beats.insert(NODE, (Instant::now() - Duration::from_secs(5), Load::default()));
+            health.heartbeats.0.lock().beats.insert(NODE, (Instant::now() - Duration::from_secs(5), Load::default()));
             assert_eq!(health.heartbeats.load(NODE).unwrap().age.as_secs(), age);
         }
     }

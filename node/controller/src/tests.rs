@@ -1,9 +1,9 @@
-use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use basalt_model::port::Standing;
 use basalt_model::{Applied, ClusterState, Command, NodeId, ProposeError, ReadError, Version};
 use basalt_runtime::spawn;
+use parking_lot::Mutex;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
@@ -78,7 +78,7 @@ struct Recorder {
 impl Controller for Recorder {
     async fn pass(&mut self, _: &StateView) -> Wake {
         self.in_a_row += 1;
-        self.passes.lock().unwrap().push((self.began.elapsed().as_millis(), self.in_a_row));
+        self.passes.lock().push((self.began.elapsed().as_millis(), self.in_a_row));
         tokio::time::sleep(self.length).await;
         self.wake
     }
@@ -112,7 +112,7 @@ impl Bed {
     }
 
     fn passes(&self) -> Vec<(u128, usize)> {
-        std::mem::take(&mut *self.passes.lock().unwrap())
+        std::mem::take(&mut *self.passes.lock())
     }
 }
 

@@ -18,12 +18,13 @@ mod process;
 mod slot;
 
 use std::path::Path;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
 use basalt_model::instance::{Engine, StopMode};
 use basalt_model::{Generation, InstanceId};
+use parking_lot::Mutex;
 use tokio::sync::mpsc;
 
 pub use self::slot::Op;
@@ -242,7 +243,7 @@ impl InstanceDriver for FakeDriver {
     }
 
     fn events(&self) -> Option<mpsc::Receiver<Event>> {
-        self.events.lock().unwrap_or_else(PoisonError::into_inner).take()
+        self.events.lock().take()
     }
 
     fn access(&self) -> Option<&dyn GuestAccess> {

@@ -22,12 +22,12 @@ use std::collections::BTreeSet;
 use std::io;
 use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use basalt_model::InstanceId;
 use basalt_model::instance::StopMode;
 use basalt_runtime::{block_in_place, fs};
+use parking_lot::Mutex;
 use tokio::sync::Notify;
 
 use crate::{Error, GuestStatus};
@@ -159,18 +159,14 @@ impl InstanceLocks {
 
     /// Like [`Self::lock`], but returns `None` if the instance is locked.
     pub fn try_lock(&self, id: InstanceId) -> Option<InstanceLock<'_>> {
-        let idle = self.ids().insert(id);
+        let idle = self.ids.lock().insert(id);
         // Created only on success: its drop would release the other holder's lock.
         idle.then(|| InstanceLock { locks: self, id })
     }
 
     /// Whether an operation holds the lock.
     pub fn is_locked(&self, id: InstanceId) -> bool {
-        self.ids().contains(&id)
-    }
-
-    fn ids(&self) -> MutexGuard<'_, BTreeSet<InstanceId>> {
-        self.ids.lock().unwrap_or_else(PoisonError::into_inner)
+        self.ids.lock().contains(&id)
     }
 }
 
@@ -183,7 +179,7 @@ pub struct InstanceLock<'a> {
 
 impl Drop for InstanceLock<'_> {
     fn drop(&mut self) {
-        self.locks.ids().remove(&self.id);
+        self.locks.ids.lock().remove(&self.id);
         self.locks.released.notify_waiters();
     }
 }

@@ -15,7 +15,7 @@ mod start;
 mod stop;
 
 use std::path::PathBuf;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 use async_trait::async_trait;
 use basalt_driver::host::sockets::Sockets;
@@ -28,6 +28,7 @@ use basalt_driver::{
 use basalt_model::instance::{Engine, StopMode};
 use basalt_model::{Generation, InstanceId};
 use basalt_runtime::{CommandRunner, ignore_missing};
+use parking_lot::Mutex;
 use tokio::sync::mpsc;
 
 use crate::cgroup::Group;
@@ -294,7 +295,7 @@ impl InstanceDriver for LxcDriver {
     }
 
     fn events(&self) -> Option<mpsc::Receiver<Event>> {
-        self.events.lock().unwrap_or_else(PoisonError::into_inner).take()
+        self.events.lock().take()
     }
 
     fn access(&self) -> Option<&dyn GuestAccess> {

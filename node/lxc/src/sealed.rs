@@ -12,10 +12,11 @@ use std::io;
 use std::os::fd::AsRawFd;
 use std::os::unix::fs::{MetadataExt, PermissionsExt};
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use basalt_runtime::{BoxError, CommandRunner, Invocation, block_in_place, fs};
+use parking_lot::Mutex;
 use rustix::fs::{MemfdFlags, SealFlags, fcntl_add_seals, memfd_create};
 use rustix::io::Errno;
 
@@ -60,17 +61,13 @@ impl SealedProgram {
     /// Returns a copy of `program` as it is now, or `None` if the program itself has to be run.
     pub(crate) async fn of(&self, program: &Path, runner: &dyn CommandRunner) -> Option<Arc<Sealed>> {
         let of = identity(&fs::metadata(program).ok()?);
-        if let Some(last) = self.lock().as_ref().filter(|last| last.is_valid_for(of)) {
+        if let Some(last) = self.0.lock().as_ref().filter(|last| last.is_valid_for(of)) {
             return last.copy.clone();
         }
         let made = working_copy(program, runner).await.map(Arc::new);
         let copy = made.inspect_err(|error| tracing::debug!(%error, "cannot keep a sealed copy of lxc-attach")).ok();
-        *self.lock() = Some(Attempt { of, at: Instant::now(), copy: copy.clone() });
+        *self.0.lock() = Some(Attempt { of, at: Instant::now(), copy: copy.clone() });
         copy
-    }
-
-    fn lock(&self) -> MutexGuard<'_, Option<Attempt>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

@@ -11,7 +11,7 @@ mod stateful;
 mod supervise;
 
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
@@ -34,6 +34,7 @@ use basalt_runtime::{Invocation, fs};
 use basalt_vm::Options;
 use basalt_vm::process::{kill, process_of, steal};
 use basalt_vmm::protocol::{self, Counters, Request};
+use parking_lot::Mutex;
 use tokio::sync::{OnceCell, mpsc};
 
 use host::Host;
@@ -239,7 +240,7 @@ impl InstanceDriver for MicroDriver {
     }
 
     fn events(&self) -> Option<mpsc::Receiver<Event>> {
-        self.events.lock().unwrap_or_else(PoisonError::into_inner).take()
+        self.events.lock().take()
     }
 
     fn access(&self) -> Option<&dyn GuestAccess> {

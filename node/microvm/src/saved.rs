@@ -11,11 +11,12 @@ use std::fs::File;
 use std::io::{self, Write};
 use std::os::unix::fs::{FileExt, OpenOptionsExt};
 use std::path::Path;
-use std::sync::{Arc, Mutex, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 
 use basalt_model::InstanceId;
 use basalt_runtime::ignore_missing;
 use basalt_vmm::protocol::Processor;
+use parking_lot::Mutex;
 use rustix::fs::{MemfdFlags, SealFlags, SeekFrom, fcntl_add_seals, memfd_create, seek};
 use rustix::io::Errno;
 use serde::{Deserialize, Serialize};
@@ -97,7 +98,7 @@ pub(crate) struct Shared(Mutex<BTreeMap<Uuid, Weak<File>>>);
 impl Shared {
     /// Returns the memory saved in the directory. Later copies share the same file while it is referenced. Blocks.
     pub(crate) fn open(&self, directory: &Path, content: Uuid) -> io::Result<Arc<File>> {
-        let mut files = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut files = self.0.lock();
         files.retain(|_, file| file.strong_count() > 0);
         if let Some(file) = files.get(&content).and_then(Weak::upgrade) {
             return Ok(file);

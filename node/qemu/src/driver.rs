@@ -28,7 +28,7 @@ mod vm_record;
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::AtomicBool;
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use async_trait::async_trait;
@@ -49,6 +49,7 @@ use basalt_model::instance::{Engine, StopMode, UNRESPONSIVE};
 use basalt_model::{Generation, InstanceId};
 use basalt_runtime::{CommandRunner, Task, chain, fs, spawn};
 use basalt_vm::{Options, console};
+use parking_lot::Mutex;
 use tokio::sync::{Notify, OnceCell, mpsc};
 
 use self::vm_record::VmRecord;
@@ -202,10 +203,6 @@ impl QemuDriver {
         let Some(path) = probe::qemu() else { return Accelerator::Tcg };
         let ask = async || accelerator::choose(&*self.host.runner, &path, &self.host.root, &self.boot).await;
         *self.accelerator.get_or_init(ask).await
-    }
-
-    fn boards(&self) -> MutexGuard<'_, BTreeSet<String>> {
-        self.boards.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// The process of a running guest.
@@ -372,7 +369,7 @@ impl InstanceDriver for QemuDriver {
     }
 
     fn events(&self) -> Option<mpsc::Receiver<Event>> {
-        self.events.lock().unwrap_or_else(PoisonError::into_inner).take()
+        self.events.lock().take()
     }
 
     fn access(&self) -> Option<&dyn GuestAccess> {

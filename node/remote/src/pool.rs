@@ -1,11 +1,11 @@
 //! Persistent connections to one server.
 
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use axum::body::Body;
 use bytes::Bytes;
 use http::{Request, StatusCode};
+use parking_lot::Mutex;
 
 use crate::error::Error;
 use crate::fetch::{Connection, ServerAccess};
@@ -37,26 +37,22 @@ impl ConnectionPool {
             None => Connection::open(access, url).await?,
         };
         // If one connection is broken, the others probably are, too.
-        let (status, mut answer) = connection.request(url, request).await.inspect_err(|_| self.idle().clear())?;
+        let (status, mut answer) = connection.request(url, request).await.inspect_err(|_| self.idle.lock().clear())?;
         let body = answer.read_to_end(limit).await?;
         // After an error status, the server may not have read the whole request, and a new connection may reach a
         // healthier backend.
         if status.is_success() {
-            self.idle().push((Instant::now(), answer.connection));
+            self.idle.lock().push((Instant::now(), answer.connection));
         }
         Ok((status, body.into()))
     }
 
     async fn take(&self) -> Option<Connection> {
         loop {
-            let (since, mut connection) = self.idle().pop()?;
+            let (since, mut connection) = self.idle.lock().pop()?;
             if since.elapsed() < MAX_IDLE_TIME && connection.is_ready().await {
                 return Some(connection);
             }
         }
-    }
-
-    fn idle(&self) -> MutexGuard<'_, Vec<(Instant, Connection)>> {
-        self.idle.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

@@ -3,8 +3,9 @@
 //! Guards are named, so that whatever delays a shutdown can be reported.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
+use parking_lot::Mutex;
 use tokio::sync::watch;
 
 /// Cheap to clone; all clones share one gate.
@@ -50,7 +51,7 @@ impl Gate {
 
     /// Names of the guards, in the order of their entry.
     pub fn names(&self) -> Vec<&'static str> {
-        self.inner.lock().names.values().copied().collect()
+        self.inner.guards.lock().names.values().copied().collect()
     }
 
     /// Number of guards.
@@ -80,14 +81,9 @@ impl Gate {
 }
 
 impl Inner {
-    fn lock(&self) -> std::sync::MutexGuard<'_, Guards> {
-        // Nothing panics while holding the lock; even then the map would be sound.
-        self.guards.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Changes the table and publishes the new count under one lock, so that counts arrive in order.
     fn change<T>(&self, f: impl FnOnce(&mut Guards) -> T) -> T {
-        let mut guards = self.lock();
+        let mut guards = self.guards.lock();
         let out = f(&mut guards);
         self.count.send_replace(guards.names.len());
         out

@@ -1,9 +1,10 @@
 //! A cache for values that are costly both to create and to keep.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use tokio::sync::OnceCell;
 
 use crate::task::{Task, spawn};
@@ -33,7 +34,7 @@ impl<K: Ord + Clone, V: Clone + Send + Sync + 'static> IdleCache<K, V> {
     pub async fn get<E>(&self, key: K, timeout: Duration, create: impl Future<Output = Result<V, E>>) -> Result<V, E> {
         let cell = self.cell(&key);
         let value = cell.get_or_try_init(|| create).await?.clone();
-        if let Some(slot) = self.slots().get_mut(&key) {
+        if let Some(slot) = self.0.lock().get_mut(&key) {
             slot.timer = Some(spawn("cache timeout", async move {
                 tokio::time::sleep(timeout).await;
                 drop(cell);
@@ -43,17 +44,13 @@ impl<K: Ord + Clone, V: Clone + Send + Sync + 'static> IdleCache<K, V> {
     }
 
     fn cell(&self, key: &K) -> Arc<OnceCell<V>> {
-        let mut slots = self.slots();
+        let mut slots = self.0.lock();
         slots.retain(|_, slot| slot.cell.strong_count() > 0);
         slots.get(key).and_then(|slot| slot.cell.upgrade()).unwrap_or_else(|| {
             let cell = Arc::new(OnceCell::new());
             slots.insert(key.clone(), Slot { cell: Arc::downgrade(&cell), timer: None });
             cell
         })
-    }
-
-    fn slots(&self) -> MutexGuard<'_, BTreeMap<K, Slot<V>>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

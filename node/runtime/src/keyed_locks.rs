@@ -1,7 +1,9 @@
 //! One lock for each key, which exists only while it is used.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, PoisonError, Weak};
+use std::sync::{Arc, Weak};
+
+use parking_lot::Mutex;
 
 /// Locks of type `L`, by default tokio's mutex.
 #[derive(Debug)]
@@ -16,7 +18,7 @@ impl<K, L> Default for KeyedLocks<K, L> {
 impl<K: Ord, L: Default> KeyedLocks<K, L> {
     /// Returns the lock of a key, not yet locked.
     pub fn of(&self, key: K) -> Arc<L> {
-        let mut all = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut all = self.0.lock();
         if let Some(lock) = all.get(&key).and_then(Weak::upgrade) {
             return lock;
         }

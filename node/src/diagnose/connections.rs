@@ -1,6 +1,6 @@
 //! Connections to OVN's databases, closed when idle.
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use basalt_controller::network::Connection;
@@ -10,6 +10,7 @@ use basalt_ovn::northbound::Northbound;
 use basalt_ovn::session::Remote;
 use basalt_ovn::southbound::Southbound;
 use basalt_runtime::{Shutdown, chain};
+use parking_lot::Mutex;
 
 /// Idle time after which a link is closed.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
@@ -63,8 +64,7 @@ fn get<K: PartialEq, L: Clone>(
     key: K,
     open: impl FnOnce(&K) -> Result<L, Error>,
 ) -> Result<L, Error> {
-    // The cached link is consistent between any two statements, so a poisoned lock is safe to use.
-    let mut cache = cache.lock().unwrap_or_else(PoisonError::into_inner);
+    let mut cache = cache.lock();
     let link = match cache.take() {
         Some(found) if found.key == key => found.link,
         Some(_) | None => open(&key)?,
@@ -73,7 +73,7 @@ fn get<K: PartialEq, L: Clone>(
 }
 
 fn close_if_idle<K, L>(cache: &Mutex<Option<Cached<K, L>>>) {
-    let mut cache = cache.lock().unwrap_or_else(PoisonError::into_inner);
+    let mut cache = cache.lock();
     if cache.as_ref().is_some_and(|found| found.used.elapsed() > IDLE_TIMEOUT) {
         *cache = None;
     }
@@ -96,6 +96,6 @@ mod tests {
         }
         assert_eq!(opened, 2);
         close_if_idle(&cache);
-        assert!(cache.lock().unwrap().is_some(), "it was used just now");
+        assert!(cache.lock().is_some(), "it was used just now");
     }
 }

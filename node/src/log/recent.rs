@@ -2,9 +2,9 @@
 
 use std::collections::VecDeque;
 use std::fmt::{self, Write};
-use std::sync::{Mutex, PoisonError};
 
 use basalt_port::clock;
+use parking_lot::Mutex;
 use tracing::field::{Field, Visit};
 use tracing::{Event, Level, Subscriber};
 use tracing_subscriber::layer::{Context, Layer};
@@ -21,7 +21,7 @@ static LINES: Mutex<VecDeque<String>> = Mutex::new(VecDeque::new());
 
 /// Returns the kept lines, oldest first.
 pub fn recent() -> String {
-    LINES.lock().unwrap_or_else(PoisonError::into_inner).iter().map(String::as_str).collect()
+    LINES.lock().iter().map(String::as_str).collect()
 }
 
 /// A tracing layer that keeps Basalt's own events at level `info` and above.
@@ -36,7 +36,7 @@ impl<S: Subscriber> Layer<S> for Keeper {
         }
         let mut line = Line(format!("{} {level} {target}:", clock::now_text()));
         event.record(&mut line);
-        let mut lines = LINES.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut lines = LINES.lock();
         if lines.len() == MAX_LINES {
             lines.pop_front();
         }

@@ -1,7 +1,7 @@
 //! Live states of guests on other members: requested when a list needs them, answered from memory, cached briefly.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use axum::extract::State;
@@ -11,6 +11,7 @@ use basalt_agent::Samples;
 use basalt_model::{Cluster, ClusterState, InstanceId, NodeId};
 use basalt_port::LiveState;
 use futures_util::future::join_all;
+use parking_lot::Mutex;
 
 use super::client::PeerClient;
 
@@ -53,12 +54,12 @@ impl PeerLiveStates {
         let view = self.cluster.view();
         let me = self.cluster.standing().me;
         let ask = |node: &NodeId| {
-            let reported = self.reported.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
+            let reported = self.reported.lock();
             reported.get(node).is_none_or(|(at, _)| at.elapsed() > CACHE_LIFETIME)
         };
         let members: BTreeSet<NodeId> = view.members.keys().copied().filter(|node| *node != me).collect();
         join_all(members.iter().filter(|node| ask(node) && view.online(**node)).map(|node| self.ask(*node))).await;
-        let mut reported = self.reported.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
+        let mut reported = self.reported.lock();
         reported.retain(|node, _| members.contains(node));
         from_current_owners(&view, &reported)
     }
@@ -67,7 +68,7 @@ impl PeerLiveStates {
         match self.peers.get_json::<States>(node, super::LIVE, DEADLINE).await {
             Ok(states) => {
                 let states = states.into_iter().collect();
-                let mut reported = self.reported.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
+                let mut reported = self.reported.lock();
                 reported.insert(node, (Instant::now(), states));
             }
             Err(error) => tracing::debug!(%node, %error, "cannot refresh the live states; using the last known ones"),

@@ -1,7 +1,7 @@
 //! Traffic of projects: each member has its own sums, and adds those of the others on request.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 use axum::extract::{Path, State};
@@ -11,6 +11,7 @@ use basalt_model::{Cluster, NodeId};
 use basalt_port::Traffic;
 use futures_util::future::join_all;
 use http::StatusCode;
+use parking_lot::Mutex;
 
 use super::client::PeerClient;
 use super::vms::AgentSource;
@@ -47,7 +48,7 @@ impl PeerTraffic {
         let others = view.members.keys().copied().filter(|node| *node != me && view.online(*node));
         let ask = |node| async move { Some((node, (month, self.peers.get_json(node, path, DEADLINE).await.ok()?))) };
         let answers = join_all(others.map(ask)).await;
-        let mut reported = self.reported.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
+        let mut reported = self.reported.lock();
         reported.extend(answers.into_iter().flatten());
         reported.retain(|node, (of, _)| *of == month && view.members.contains_key(node));
         for (project, bytes) in reported.values().flat_map(|(_, sent)| sent) {

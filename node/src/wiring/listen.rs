@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::os::unix::fs::PermissionsExt;
 use std::path::PathBuf;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 use anyhow::Context;
 use arc_swap::ArcSwapOption;
@@ -18,6 +18,7 @@ use basalt_model::{Cluster, Fingerprint, NodeId, keys};
 use basalt_raft::RaftCluster;
 use basalt_runtime::{OnExit, Shutdown, block_in_place, fs};
 use futures_util::FutureExt;
+use parking_lot::Mutex;
 use tokio::net::{TcpListener, UnixListener};
 
 use super::member::Services;
@@ -221,7 +222,7 @@ impl Callers {
         let Some(Origin::Cluster { certificate, .. }) = origin else { return None };
         let view = self.cluster.view();
         let shown = &certificate.fingerprint;
-        let mut known = self.known.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut known = self.known.lock();
         if let Some(id) = known.get(shown).filter(|id| view.is_certificate_of(**id, shown.as_str())) {
             return Some(Caller(*id));
         }

@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::sync::atomic::AtomicUsize;
-use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use basalt_agent::metrics::AgentMetrics;
@@ -30,6 +30,7 @@ use basalt_storage::image::ImageStore;
 use basalt_storage::{StorageHost, Store, open_pool};
 use basalt_transfer::external::IncomingVolumes;
 use basalt_transfer::volume::{VolumeSender, VolumeTransport};
+use parking_lot::Mutex;
 
 use crate::agent::vms::{Steps, Vms};
 
@@ -165,7 +166,7 @@ impl Node {
             supervisor: supervisor.clone(),
             freezer: Default::default(),
         });
-        *self.sender.lock().unwrap() = Some(volume_sender.clone());
+        *self.sender.lock() = Some(volume_sender.clone());
         let agent = Agent::new(Context {
             me: ME,
             cluster: self.cluster.clone(),
@@ -206,7 +207,7 @@ impl Node {
     }
 
     pub(crate) fn sender(&self) -> Arc<VolumeSender> {
-        self.sender.lock().unwrap().clone().unwrap()
+        self.sender.lock().clone().unwrap()
     }
 
     /// Kills the agent without notice; the host and the cluster keep running.

@@ -158,7 +158,7 @@ async fn the_disk_of_a_vm_is_copied_before_and_beside_its_memory() {
     let is_sent =
         |view: &StateView| view.instances.get(&id)?.placement.moving()?.stage().filter(|stage| stage.is_last());
     assert_eq!(node.until(is_sent).await, LiveStage::Sent);
-    let steps = node.steps.lock().unwrap().clone();
+    let steps = node.steps.lock().clone();
     let parts: Vec<&[&str]> = steps.split(|step| ["memory", "paused"].contains(step)).collect();
     let [before, beside, after] = parts[..] else { panic!("{steps:?}") };
     assert!(before.len() > 2 && !beside.is_empty(), "{steps:?}");
@@ -193,7 +193,7 @@ async fn a_vm_is_sent_once_each_disk_that_it_writes_to_is_connected() {
         Box::new(tokio::io::duplex(1).0),
     );
     node.until(|view| view.instances.get(&id)?.placement.moving()?.stage().filter(|stage| stage.is_last())).await;
-    assert_eq!(node.steps.lock().unwrap()[..2], ["volume", "disk"]);
+    assert_eq!(node.steps.lock()[..2], ["volume", "disk"]);
 }
 
 #[tokio::test]
@@ -204,7 +204,7 @@ async fn a_vm_that_writes_too_much_is_refused_while_it_runs() {
     connect(&agent, id);
     let why = node.until(|view| view.instances.get(&id)?.pending.move_failed.clone()).await;
     assert!(why.contains("the last changes would take") && why.contains("0.2 s are left"), "{why}");
-    assert!(node.steps.lock().unwrap().iter().all(|step| *step == "disk"), "it was never paused");
+    assert!(node.steps.lock().iter().all(|step| *step == "disk"), "it was never paused");
     assert_eq!(node.settled(id).await, (Phase::Running, None));
 }
 

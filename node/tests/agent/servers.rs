@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::os::unix::fs::{MetadataExt, chown, symlink};
 use std::path::Path;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
 use axum::Router;
 use axum::extract::{self, WebSocketUpgrade};
@@ -22,6 +22,7 @@ use basalt_storage::image::ImageStore;
 use basalt_types::backup_file::Config;
 use basalt_types::volume as wire;
 use futures_util::{StreamExt, TryStreamExt};
+use parking_lot::Mutex;
 use tokio::net::TcpListener;
 use tokio::sync::oneshot;
 use tokio_tungstenite::connect_async;
@@ -58,7 +59,7 @@ async fn operation() -> (Transport, String, Task<()>) {
     let waiting = BTreeMap::from([("control".to_owned(), control_to), ("fs".to_owned(), files_to)]);
     let waiting = Arc::new(Mutex::new(waiting));
     let attach = move |extract::Path(name): extract::Path<String>, upgrade: WebSocketUpgrade| {
-        let to = waiting.lock().unwrap().remove(&name).unwrap();
+        let to = waiting.lock().remove(&name).unwrap();
         async move { upgrade.on_upgrade(|socket| async move { drop(to.send(socket)) }) }
     };
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();

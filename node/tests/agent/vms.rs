@@ -1,7 +1,7 @@
 //! A VM engine that supports live migration from the agent's point of view: no VM state is received.
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use async_trait::async_trait;
@@ -12,6 +12,7 @@ use basalt_driver::{
 };
 use basalt_model::InstanceId;
 use basalt_model::instance::{Engine, StopMode};
+use parking_lot::Mutex;
 use tokio::sync::mpsc;
 
 /// What was done to send VMs, in this order.
@@ -35,7 +36,7 @@ struct Leaving {
 
 impl Leaving {
     fn note(&self, step: &'static str) {
-        self.steps.lock().unwrap().push(step);
+        self.steps.lock().push(step);
     }
 }
 
@@ -54,7 +55,7 @@ impl Sending for Leaving {
 
     async fn paused(&self, _: &(dyn Fn(u64, u64) + Sync)) -> Result<(), Error> {
         // The disk is copied beside the memory.
-        while self.steps.lock().unwrap().last() != Some(&"disk") {
+        while self.steps.lock().last() != Some(&"disk") {
             tokio::time::sleep(Duration::from_millis(10)).await;
         }
         self.note("paused");
@@ -203,7 +204,7 @@ impl Migratable for Vms {
 
     /// Where a pause has its limit, the disk changes too much for that.
     async fn send(&self, _: InstanceId, lines: Lines, pause: Option<Duration>) -> Result<Box<dyn Sending>, Error> {
-        self.steps.lock().unwrap().extend(lines.volumes.iter().map(|_| "volume"));
+        self.steps.lock().extend(lines.volumes.iter().map(|_| "volume"));
         let copy = pause.map_or(Duration::ZERO, |pause| pause + Duration::from_millis(300));
         Ok(Box::new(Leaving { steps: self.steps.clone(), copy }))
     }

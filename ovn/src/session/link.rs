@@ -130,7 +130,7 @@ impl Link {
     /// Starts new feeds, and forgets those without a handle.
     pub(super) fn start_feeds(&mut self) {
         let known: Vec<(u64, Weak<Feed>)> = {
-            let mut feeds = self.shared.feeds();
+            let mut feeds = self.shared.feeds.lock();
             feeds.retain(|_, feed| feed.strong_count() > 0);
             feeds.iter().map(|(id, feed)| (*id, Weak::clone(feed))).collect()
         };

@@ -1,8 +1,9 @@
 //! The state of one monitor: its tables, and the last transaction they contain.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
+use parking_lot::Mutex;
 use serde::Serialize;
 use tokio::sync::watch;
 use uuid::Uuid;
@@ -93,23 +94,18 @@ impl Feed {
     }
 
     pub(crate) fn tables(&self) -> Option<Arc<Tables>> {
-        self.state().tables.clone()
+        self.state.lock().tables.clone()
     }
 
     pub(crate) fn refusal(&self) -> Option<Refusal> {
-        self.state().refusal.clone()
-    }
-
-    fn state(&self) -> MutexGuard<'_, State> {
-        // Sound after a panic: updates are checked before the first one is applied.
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock().refusal.clone()
     }
 
     /// The parameters for a server with this schema: the tables, and the last known transaction. If the schema has
     /// changed, everything is loaded again.
     pub(crate) fn request(&self, schema: &Schema, method: MonitorMethod) -> (BTreeMap<Name, Vec<TableRequest>>, Uuid) {
         let layout = layout(&self.wanted, schema);
-        let mut state = self.state();
+        let mut state = self.state.lock();
         state.refusal = None;
         if state.layout != layout || state.tables.is_none() {
             state.last = Uuid::nil();
@@ -134,7 +130,7 @@ impl Feed {
             MonitorMethod::Cond => (false, Uuid::nil(), parse(answer)?),
             MonitorMethod::Plain => (false, Uuid::nil(), parse::<OldUpdates>(answer)?.into()),
         };
-        let mut state = self.state();
+        let mut state = self.state.lock();
         let mut tables = if found { state.tables.clone().unwrap_or_default() } else { Arc::default() };
         let now = Arc::make_mut(&mut tables);
         now.generation = state.tables.as_ref().map_or(0, |t| t.generation) + 1;
@@ -153,7 +149,7 @@ impl Feed {
 
     /// Applies an update that arrives while the link is up.
     pub(crate) fn update(&self, last: Option<Uuid>, updates: Updates) -> Result<(), String> {
-        let mut state = self.state();
+        let mut state = self.state.lock();
         let State { tables, layout, .. } = &mut *state;
         let Some(tables) = tables else { return Err("an update for tables that are not loaded yet".into()) };
         check(tables, layout, &updates)?;
@@ -169,7 +165,7 @@ impl Feed {
 
     /// Records that the server refused the monitor.
     pub(crate) fn refuse(&self, refusal: Refusal) {
-        self.state().refusal = Some(refusal);
+        self.state.lock().refusal = Some(refusal);
         self.announce();
     }
 }

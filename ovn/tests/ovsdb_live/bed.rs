@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::net::TcpListener as StdListener;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use basalt_ovn::ovsdb::op::Operation;
@@ -12,6 +12,7 @@ use basalt_ovn::ovsdb::value::Row;
 use basalt_ovn::session::{Remote, Session, SessionOptions};
 use basalt_ovn::wire::{Decoder, Message};
 use basalt_runtime::Task;
+use parking_lot::Mutex;
 use tempfile::TempDir;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{UnixListener, UnixStream};
@@ -197,7 +198,7 @@ impl Proxy {
 
     /// Cuts all connections, and accepts no new ones.
     pub(crate) fn cut(&self) {
-        *self.task.lock().unwrap() = None;
+        *self.task.lock() = None;
         let _ = std::fs::remove_file(self.dir.path().join("sock"));
     }
 
@@ -213,7 +214,7 @@ impl Proxy {
                 connections.push(basalt_runtime::spawn("pipe", pipe(client, server, Arc::clone(&deny))));
             }
         });
-        *self.task.lock().unwrap() = Some(task);
+        *self.task.lock() = Some(task);
     }
 }
 

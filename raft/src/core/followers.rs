@@ -2,10 +2,10 @@
 //! answers heartbeats.
 
 use std::collections::BTreeMap;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use openraft::async_runtime::Instant as _;
+use parking_lot::Mutex;
 
 use crate::types::Metrics;
 
@@ -38,13 +38,9 @@ impl Observation {
 }
 
 impl Followers {
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<u64, Observation>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Observes all followers. One that has not answered for `timeout` is silent.
     pub(super) fn tick(&self, raft_metrics: &Metrics, timeout: Duration) {
-        let mut observations = self.lock();
+        let mut observations = self.0.lock();
         let earlier = std::mem::take(&mut *observations);
         for (id, matched) in raft_metrics.replication.iter().flatten() {
             if *id == raft_metrics.id {
@@ -63,7 +59,7 @@ impl Followers {
 
     /// How long a follower has been unresponsive.
     pub(crate) fn silence(&self, id: u64) -> Duration {
-        self.lock().get(&id).map_or(Duration::ZERO, |observation| observation.silence)
+        self.0.lock().get(&id).map_or(Duration::ZERO, |observation| observation.silence)
     }
 }
 

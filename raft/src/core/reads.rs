@@ -1,6 +1,5 @@
 //! The read index: how much of the log a member must have applied for a linearizable read, or to have caught up.
 
-use std::sync::PoisonError;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
@@ -90,7 +89,7 @@ impl Core {
 
     /// Records contact with a leader. After a period without contact, the read index for catching up is reset.
     pub(super) fn record_contact(&self, is_relayed: bool) {
-        let mut contact = self.leader_contact.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut contact = self.leader_contact.lock();
         self.is_relayed.store(is_relayed, Ordering::Relaxed);
         if contact.is_none_or(|at| at.elapsed() > self.election_max) {
             self.catch_up_index.send_replace(None);

@@ -37,7 +37,7 @@ impl RaftCluster {
     /// Handles a core whose engine has stopped by itself.
     async fn core_failed(&self, core: &Arc<Core>, why: String) {
         let _lock = self.changing.lock().await;
-        let current = matches!(&*self.state(), State::Running(running) if Arc::ptr_eq(running, core));
+        let current = matches!(&*self.state.lock(), State::Running(running) if Arc::ptr_eq(running, core));
         if current {
             error!(why, "this member no longer participates in the Raft group");
             let refusal = match core.log.broken() {
@@ -58,7 +58,7 @@ impl RaftCluster {
                 () = tokio::time::sleep(Duration::from_secs(1)) => {}
             }
             let _lock = self.changing.lock().await;
-            let identity = match &*self.state() {
+            let identity = match &*self.state.lock() {
                 State::Stopped(identity, _) => NodeIdentity::clone(identity),
                 State::Fresh | State::Running(_) => return,
             };

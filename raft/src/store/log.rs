@@ -9,12 +9,13 @@ use std::io;
 use std::ops::RangeBounds;
 use std::os::unix::fs::{DirBuilderExt, FileExt};
 use std::path::Path;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::thread::JoinHandle;
 
 use basalt_runtime::block_in_place;
 use openraft::storage::{LogState, RaftLogStorage};
 use openraft::{OptionalSend, RaftLogReader};
+use parking_lot::Mutex;
 use tokio::sync::oneshot;
 
 use super::content::Content;
@@ -125,28 +126,28 @@ impl Log {
     }
 
     pub(crate) fn purged(&self) -> Option<LogId> {
-        self.content().hard_state.purged
+        self.0.content.lock().hard_state.purged
     }
 
     /// Memory that the entries use; on disk they take about as much.
     pub(crate) fn bytes(&self) -> u64 {
-        self.content().bytes()
+        self.0.content.lock().bytes()
     }
 
     /// Bytes of the entries after `index`.
     pub(crate) fn bytes_after(&self, index: u64) -> u64 {
-        self.content().bytes_after(index)
+        self.0.content.lock().bytes_after(index)
     }
 
     /// The index of the last entry to purge so that at most `limit` bytes remain; `None` if none has to be purged.
     pub(crate) fn last_beyond(&self, limit: u64) -> Option<u64> {
-        self.content().last_beyond(limit)
+        self.0.content.lock().last_beyond(limit)
     }
 
     /// The id of the entry at `index`, and the entries for one message that follow it, up to `last`. `None` if the next
     /// entry was purged.
     pub(crate) fn after(&self, index: u64, last: u64) -> Option<(LogId, Vec<Entry>)> {
-        let content = self.content();
+        let content = self.0.content.lock();
         let kept = content.range(&(index..=index)).pop().map(|entry| entry.log_id);
         let previous = kept.or(content.hard_state.purged.filter(|purged| purged.index() == index))?;
         Some((previous, content.message(index + 1..last + 1)))
@@ -156,7 +157,7 @@ impl Log {
     pub(crate) async fn close(&self) -> io::Result<()> {
         let closed = self.submit(Op::Stop).await;
         self.0.spare.stop();
-        let threads = std::mem::take(&mut *self.0.threads.lock().unwrap_or_else(PoisonError::into_inner));
+        let threads = std::mem::take(&mut *self.0.threads.lock());
         let joined = basalt_runtime::spawn_blocking("raft-log-close", move || {
             threads.into_iter().all(|thread| thread.join().is_ok())
         });
@@ -166,11 +167,6 @@ impl Log {
         }
     }
 
-    fn content(&self) -> MutexGuard<'_, Content> {
-        // Only a failed memory allocation can panic while the lock is held.
-        self.0.content.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     async fn submit(&self, op: impl FnOnce(Reply) -> Op) -> io::Result<()> {
         let (reply, done) = oneshot::channel();
         self.0.queue.push(op(reply))?;
@@ -178,7 +174,7 @@ impl Log {
     }
 
     fn update_entry_count(&self) {
-        let content = self.content();
+        let content = self.0.content.lock();
         self.0.metrics.log_entries.set(i64::try_from(content.entries().len()).unwrap_or(i64::MAX));
     }
 }
@@ -188,16 +184,16 @@ impl RaftLogReader<TypeConfig> for Log {
         &mut self,
         range: RB,
     ) -> Result<Vec<Entry>, io::Error> {
-        Ok(self.content().range(&range))
+        Ok(self.0.content.lock().range(&range))
     }
 
     /// Entries for one message.
     async fn limited_get_log_entries(&mut self, start: u64, end: u64) -> Result<Vec<Entry>, io::Error> {
-        Ok(self.content().message(start..end))
+        Ok(self.0.content.lock().message(start..end))
     }
 
     async fn read_vote(&mut self) -> Result<Option<Vote>, io::Error> {
-        Ok(self.content().hard_state.vote)
+        Ok(self.0.content.lock().hard_state.vote)
     }
 }
 
@@ -205,7 +201,7 @@ impl RaftLogStorage<TypeConfig> for Log {
     type LogReader = Self;
 
     async fn get_log_state(&mut self) -> Result<LogState<TypeConfig>, io::Error> {
-        let content = self.content();
+        let content = self.0.content.lock();
         let purged = content.hard_state.purged;
         let last = content.entries().back().map(|e| e.log_id).or(purged);
         Ok(LogState { last_purged_log_id: purged, last_log_id: last })
@@ -217,20 +213,20 @@ impl RaftLogStorage<TypeConfig> for Log {
 
     async fn save_vote(&mut self, vote: &Vote) -> Result<(), io::Error> {
         self.submit(|reply| Op::Vote(*vote, reply)).await?;
-        self.content().hard_state.vote = Some(*vote);
+        self.0.content.lock().hard_state.vote = Some(*vote);
         Ok(())
     }
 
     async fn save_committed(&mut self, committed: Option<LogId>) -> Result<(), io::Error> {
         if let Some(committed) = committed {
-            self.content().hard_state.committed = Some(committed);
+            self.0.content.lock().hard_state.committed = Some(committed);
             self.0.queue.set_committed(committed);
         }
         Ok(())
     }
 
     async fn read_committed(&mut self) -> Result<Option<LogId>, io::Error> {
-        Ok(self.content().hard_state.committed)
+        Ok(self.0.content.lock().hard_state.committed)
     }
 
     async fn append<I>(&mut self, entries: I, done: IoFlushed) -> Result<(), io::Error>
@@ -241,7 +237,7 @@ impl RaftLogStorage<TypeConfig> for Log {
         let mut records = Vec::new();
         let mut last = 0;
         {
-            let mut content = self.content();
+            let mut content = self.0.content.lock();
             for entry in entries {
                 segment::put_record(&mut records, Kind::Entry, &entry)?;
                 last = entry.log_id.index();
@@ -253,13 +249,13 @@ impl RaftLogStorage<TypeConfig> for Log {
     }
 
     async fn truncate_after(&mut self, last_log_id: Option<LogId>) -> Result<(), io::Error> {
-        self.content().truncate_after(last_log_id.as_ref().map(|id| id.index()));
+        self.0.content.lock().truncate_after(last_log_id.as_ref().map(|id| id.index()));
         self.update_entry_count();
         self.submit(|reply| Op::Truncate(last_log_id, reply)).await
     }
 
     async fn purge(&mut self, log_id: LogId) -> Result<(), io::Error> {
-        self.content().purge(log_id);
+        self.0.content.lock().purge(log_id);
         self.update_entry_count();
         self.submit(|reply| Op::Purge(log_id, reply)).await
     }

@@ -4,9 +4,10 @@
 //! later ones. So once an entry of a later leader is applied, a proposal that has not been seen will never be.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use basalt_model::{Applied, Rejected};
+use parking_lot::Mutex;
 use tokio::sync::oneshot;
 
 use crate::types::{LeaderId, ProposalId};
@@ -39,20 +40,16 @@ pub(crate) struct Search<'a> {
 }
 
 impl Proposals {
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<ProposalId, Waiter>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Begins to look for a proposal. Must be called before it is sent to `leader`.
     pub(crate) fn search(&self, id: ProposalId, leader: LeaderId) -> Search<'_> {
         let (sender, receiver) = oneshot::channel();
-        self.lock().insert(id, Waiter { leader, outcome: sender });
+        self.0.lock().insert(id, Waiter { leader, outcome: sender });
         Search { proposals: self, id, outcome: receiver }
     }
 
     /// Records that a proposal of any member was applied.
     pub(super) fn applied(&self, id: ProposalId, index: u64, answer: &Result<Applied, Rejected>) {
-        if let Some(waiter) = self.lock().remove(&id) {
+        if let Some(waiter) = self.0.lock().remove(&id) {
             // The receiver may just have been dropped.
             let _ = waiter.outcome.send(ProposalOutcome::Applied(index, answer.clone().map(drop)));
         }
@@ -60,14 +57,14 @@ impl Proposals {
 
     /// Records that the log was applied up to an entry of `leader`.
     pub(super) fn reached(&self, leader: LeaderId) {
-        for (_, waiter) in self.lock().extract_if(.., |_, waiter| waiter.leader < leader) {
+        for (_, waiter) in self.0.lock().extract_if(.., |_, waiter| waiter.leader < leader) {
             let _ = waiter.outcome.send(ProposalOutcome::Lost);
         }
     }
 
     /// Records that a snapshot has replaced entries, among which any of the proposals may have been.
     pub(super) fn skipped(&self) {
-        self.lock().clear();
+        self.0.lock().clear();
     }
 }
 
@@ -80,7 +77,7 @@ impl Search<'_> {
 
 impl Drop for Search<'_> {
     fn drop(&mut self) {
-        self.proposals.lock().remove(&self.id);
+        self.proposals.0.lock().remove(&self.id);
     }
 }
 

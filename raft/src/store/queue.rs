@@ -7,9 +7,9 @@
 use std::collections::VecDeque;
 use std::io;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Condvar, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use parking_lot::{Condvar, Mutex};
 use tokio::sync::oneshot;
 
 use crate::types::{IoFlushed, LogId, Vote};
@@ -62,13 +62,8 @@ struct State {
 }
 
 impl Queue {
-    fn state(&self) -> MutexGuard<'_, State> {
-        // Only a failed memory allocation can panic while the lock is held.
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     pub(crate) fn push(&self, op: Op) -> io::Result<()> {
-        let mut state = self.state();
+        let mut state = self.state.lock();
         if state.closed {
             return Err(io::Error::other("the log is closed"));
         }
@@ -93,7 +88,7 @@ impl Queue {
     }
 
     pub(crate) fn set_committed(&self, committed: LogId) {
-        let mut state = self.state();
+        let mut state = self.state.lock();
         state.committed = Some(committed);
         if state.asleep {
             self.wake.notify_one();
@@ -102,29 +97,28 @@ impl Queue {
 
     /// Refuses further operations; those that are queued can still be taken.
     pub(crate) fn close(&self) {
-        self.state().closed = true;
+        self.state.lock().closed = true;
         self.wake.notify_one();
     }
 
     /// Takes the next operation if there is one.
     pub(crate) fn try_pop(&self) -> Option<Op> {
-        self.state().ops.pop_front()
+        self.state.lock().ops.pop_front()
     }
 
     /// Waits for the next operation; `None` once the queue is closed and empty.
     pub(crate) fn pop(&self) -> Option<Op> {
-        let mut state = self.state();
+        let mut state = self.state.lock();
         loop {
             let idle = |state: &mut State| state.ops.is_empty() && !state.closed;
-            state =
-                self.wake.wait_timeout_while(state, COMMITTED_DELAY, idle).unwrap_or_else(PoisonError::into_inner).0;
+            self.wake.wait_while_for(&mut state, idle, COMMITTED_DELAY);
             let next = state.ops.pop_front().or_else(|| state.committed.take().map(Op::Committed));
             if next.is_some() || state.closed {
                 return next;
             }
             state.asleep = true;
             let nothing = |state: &mut State| idle(state) && state.committed.is_none();
-            state = self.wake.wait_while(state, nothing).unwrap_or_else(PoisonError::into_inner);
+            self.wake.wait_while(&mut state, nothing);
             state.asleep = false;
         }
     }
@@ -132,6 +126,6 @@ impl Queue {
 
 impl std::fmt::Debug for Queue {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(f, "Queue({} operations)", self.state().ops.len())
+        write!(f, "Queue({} operations)", self.state.lock().ops.len())
     }
 }

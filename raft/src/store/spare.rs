@@ -9,11 +9,12 @@ use std::fs::{self, OpenOptions};
 use std::io::{self, Write};
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Condvar, Mutex, PoisonError};
 use std::thread::JoinHandle;
 use std::time::Duration;
 
+use parking_lot::{Condvar, Mutex};
 use tracing::{info, warn};
 
 use crate::Error;
@@ -59,16 +60,11 @@ impl Spare {
         Ok((spare, thread?))
     }
 
-    fn lock(&self) -> std::sync::MutexGuard<'_, State> {
-        // A panic cannot leave the enum half changed.
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     fn work(&self) {
         let path = self.dir.join("spare");
         loop {
             let created = make(&self.dir, &path, self.length);
-            let mut state = self.lock();
+            let mut state = self.state.lock();
             if matches!(*state, State::Stopped) {
                 return;
             }
@@ -91,11 +87,11 @@ impl Spare {
             self.changed.notify_all();
             match wait {
                 Some(delay) => {
-                    let _ = self.changed.wait_timeout(state, delay).unwrap_or_else(PoisonError::into_inner);
+                    self.changed.wait_for(&mut state, delay);
                 }
                 None => {
                     while matches!(*state, State::Ready(_)) {
-                        state = self.changed.wait(state).unwrap_or_else(PoisonError::into_inner);
+                        self.changed.wait(&mut state);
                     }
                     if matches!(*state, State::Stopped) {
                         return;
@@ -107,9 +103,9 @@ impl Spare {
 
     /// Turns the spare into the segment at `path`, of at least `needed` bytes; returns its length.
     pub(crate) fn take(&self, path: &Path, needed: u64) -> io::Result<u64> {
-        let mut state = self.lock();
+        let mut state = self.state.lock();
         while matches!(*state, State::Creating) {
-            state = self.changed.wait(state).unwrap_or_else(PoisonError::into_inner);
+            self.changed.wait(&mut state);
         }
         match &*state {
             State::Ready(length) if *length >= needed => {
@@ -118,7 +114,7 @@ impl Spare {
                 drop(state);
                 fs::rename(self.dir.join("spare"), path)?;
                 sync_dir(&self.dir).map_err(into_io)?;
-                let mut state = self.lock();
+                let mut state = self.state.lock();
                 if !matches!(*state, State::Stopped) {
                     *state = State::Creating;
                 }
@@ -141,17 +137,17 @@ impl Spare {
     }
 
     pub(crate) fn fail(&self, error: &io::Error) {
-        *self.broken.lock().unwrap_or_else(PoisonError::into_inner) = Some((Error::is_full(error), error.to_string()));
+        *self.broken.lock() = Some((Error::is_full(error), error.to_string()));
     }
 
     /// Why the log can no longer be written, if so.
     pub(crate) fn broken(&self) -> Option<String> {
-        self.broken.lock().unwrap_or_else(PoisonError::into_inner).as_ref().map(|(_, why)| why.clone())
+        self.broken.lock().as_ref().map(|(_, why)| why.clone())
     }
 
     /// Whether the log can no longer be written because the disk is full.
     pub(crate) fn out_of_space(&self) -> bool {
-        self.broken.lock().unwrap_or_else(PoisonError::into_inner).as_ref().is_some_and(|(full, _)| *full)
+        self.broken.lock().as_ref().is_some_and(|(full, _)| *full)
     }
 
     /// Whether users' commands may still enter the log; if not, why.
@@ -169,7 +165,7 @@ impl Spare {
         if let Some(why) = self.broken() {
             return Err(why);
         }
-        match &*self.lock() {
+        match &*self.state.lock() {
             State::Failed(_, why) if self.space.load(Ordering::Relaxed) < reserve => Err(why.clone()),
             State::Failed(..) | State::Creating | State::Ready(_) => Ok(()),
             State::Stopped => Err("the log is closed".into()),
@@ -178,7 +174,7 @@ impl Spare {
 
     /// Stops the thread.
     pub(crate) fn stop(&self) {
-        *self.lock() = State::Stopped;
+        *self.state.lock() = State::Stopped;
         self.changed.notify_all();
     }
 }

@@ -5,8 +5,8 @@
 
 use std::io;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
 
 use basalt_model::command::InstanceCommand;
 use basalt_model::{Applied, ClusterState, Command, StateView, Version, invariant};
@@ -14,6 +14,7 @@ use futures_util::{Stream, StreamExt};
 use openraft::OptionalSend;
 use openraft::entry::EntryPayload;
 use openraft::storage::{EntryResponder, RaftSnapshotBuilder, RaftStateMachine};
+use parking_lot::Mutex;
 use tracing::error;
 
 use super::snapshot::{self, Snapshot, SnapshotFile};
@@ -153,8 +154,7 @@ impl StateMachine {
         }
         let latest =
             AppliedState { applied: self.applied, membership: self.membership.clone(), state: Arc::clone(&state) };
-        let previous =
-            std::mem::replace(&mut *self.shared.latest.lock().unwrap_or_else(PoisonError::into_inner), latest);
+        let previous = std::mem::replace(&mut *self.shared.latest.lock(), latest);
         debug_assert!(
             *self.watchers.channels.settings.borrow() != self.settings || same_settings(&previous.state, &state),
             "a command for an instance changed a setting at {index} without notifying watchers"
@@ -235,8 +235,7 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
         self.applied = meta.last_log_id;
         self.membership = meta.last_membership.clone();
         self.settings = Version(self.applied.as_ref().map_or(0, |id| id.index()));
-        *self.shared.saved.lock().unwrap_or_else(PoisonError::into_inner) =
-            self.applied.as_ref().map_or(0, |id| id.index());
+        *self.shared.saved.lock() = self.applied.as_ref().map_or(0, |id| id.index());
         self.publish();
         Ok(())
     }
@@ -270,12 +269,12 @@ impl RaftSnapshotBuilder<TypeConfig> for Snapshots {
 
 impl Snapshots {
     fn latest(&self) -> AppliedState {
-        self.0.latest.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        self.0.latest.lock().clone()
     }
 
     /// Index of the last entry in the snapshot on disk.
     pub(crate) fn saved(&self) -> u64 {
-        *self.0.saved.lock().unwrap_or_else(PoisonError::into_inner)
+        *self.0.saved.lock()
     }
 
     /// Number of entries applied since the snapshot on disk.
@@ -303,7 +302,7 @@ impl Snapshots {
         let written = written.await.map_err(io::Error::other).and_then(|written| written);
         match &written {
             Ok(()) => {
-                let mut saved = self.0.saved.lock().unwrap_or_else(PoisonError::into_inner);
+                let mut saved = self.0.saved.lock();
                 *saved = index.max(*saved);
                 self.0.metrics.snapshots.inc();
             }

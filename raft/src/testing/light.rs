@@ -3,8 +3,8 @@
 //! It uses the real protocol under its own identity: the leader and the relays send it everything that they send to any
 //! member. It discards that, and shows the state of a real replica in the same process. It cannot vote or relay.
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 use async_trait::async_trait;
@@ -12,6 +12,7 @@ use basalt_model::level::FEATURE_LEVEL;
 use basalt_model::port::Standing;
 use basalt_model::{Applied, Cluster, Command, NodeId, ProposeError, ReadError, StateView, Version};
 use openraft::raft::StreamAppendError;
+use parking_lot::Mutex;
 use tokio::net::TcpStream;
 use tokio::sync::watch;
 use tokio_rustls::server::TlsStream;
@@ -69,7 +70,7 @@ impl LightMember {
     }
 
     fn append(&self, request: &AppendRequest) -> Progress {
-        *self.contact.lock().unwrap_or_else(PoisonError::into_inner) = Instant::now();
+        *self.contact.lock() = Instant::now();
         if let Some(missing) = request.prev_log_id.filter(|id| id.index() > self.received().0) {
             return Err(StreamAppendError::Conflict(missing));
         }
@@ -103,7 +104,7 @@ impl LightMember {
 
     /// Follows a relay whenever the leader sends nothing. Runs until it is dropped.
     pub async fn follow_relays(&self) {
-        let is_silent = || self.contact.lock().unwrap_or_else(PoisonError::into_inner).elapsed() >= SILENCE;
+        let is_silent = || self.contact.lock().elapsed() >= SILENCE;
         loop {
             tokio::time::sleep(SILENCE).await;
             let Ok(core) = self.replica.core() else { continue };

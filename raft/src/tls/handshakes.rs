@@ -1,9 +1,9 @@
 //! Outgoing handshakes that are under way. A member that has replaced its certificate waits for those that still present the
 //! old one, before it lets the others drop the old CA.
 
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use tokio::sync::watch;
 
 /// The handshakes of one client.
@@ -17,18 +17,14 @@ pub struct Handshake {
 }
 
 impl Handshakes {
-    fn lock(&self) -> MutexGuard<'_, watch::Sender<()>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Must be called before the TLS settings are read.
     pub fn begin(&self) -> Handshake {
-        Handshake { _receiver: self.lock().subscribe() }
+        Handshake { _receiver: self.0.lock().subscribe() }
     }
 
     /// Waits for the handshakes that have begun so far, at most for `time_limit`: by then, an abandoned one has failed.
     pub async fn wait_for_earlier(&self, time_limit: Duration) {
-        let earlier = std::mem::take(&mut *self.lock());
+        let earlier = std::mem::take(&mut *self.0.lock());
         let _ = tokio::time::timeout(time_limit, earlier.closed()).await;
     }
 }

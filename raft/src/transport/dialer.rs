@@ -5,8 +5,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use arc_swap::ArcSwap;
@@ -14,6 +14,7 @@ use basalt_model::level::FEATURE_LEVEL;
 use basalt_model::{NodeId, StateView};
 use bytes::Bytes;
 use hyper_util::rt::TokioIo;
+use parking_lot::Mutex;
 use rustls::ClientConfig;
 use tokio::net::TcpStream;
 use tokio::sync::watch;
@@ -106,7 +107,7 @@ impl Dialer {
     pub(crate) async fn replace_tls_config(&self, tls: &ClientConfig) {
         self.grpc.replace(offering(tls, GRPC)).await;
         self.frames.replace(offering(tls, tls::FRAMES)).await;
-        self.channels.lock().unwrap_or_else(PoisonError::into_inner).clear();
+        self.channels.lock().clear();
     }
 
     /// The address of member `id`; `fallback_address` if the state does not have one yet.
@@ -133,14 +134,14 @@ impl Dialer {
 
     /// Suspends the batching of entries for member `id` briefly, because a caller on that member waits for them.
     pub(crate) fn mark_urgent(&self, id: u64) {
-        if let Some(waiting) = self.waiting.lock().unwrap_or_else(PoisonError::into_inner).get(&id) {
+        if let Some(waiting) = self.waiting.lock().get(&id) {
             waiting.send_replace(Instant::now() + URGENT_PERIOD);
         }
     }
 
     /// Watches the time until which entries for member `id` are sent without delay.
     pub(super) fn waiting(&self, id: u64) -> watch::Receiver<Instant> {
-        let mut waiting = self.waiting.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut waiting = self.waiting.lock();
         waiting.entry(id).or_insert_with(|| watch::Sender::new(Instant::now())).subscribe()
     }
 
@@ -152,7 +153,7 @@ impl Dialer {
         purpose: Purpose,
     ) -> Result<RaftClient<Channel>, Status> {
         let address = self.address(id, fallback_address);
-        let mut channels = self.channels.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut channels = self.channels.lock();
         let channel = match channels.get(&(id, purpose)) {
             Some((at, channel)) if *at == address => channel.clone(),
             Some(_) | None => {
@@ -166,7 +167,7 @@ impl Dialer {
 
     /// Closes a connection once its calls have ended.
     pub(crate) fn close(&self, id: u64, purpose: Purpose) {
-        self.channels.lock().unwrap_or_else(PoisonError::into_inner).remove(&(id, purpose));
+        self.channels.lock().remove(&(id, purpose));
     }
 
     /// A channel that connects on first use, and again after a failure.

@@ -3,10 +3,10 @@
 
 use std::collections::BTreeMap;
 use std::error::Error as _;
-use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 use basalt_runtime::chain;
+use parking_lot::Mutex;
 use tonic::{Code, Status};
 use tracing::{info, warn};
 
@@ -57,7 +57,7 @@ impl Outages {
         let silent =
             [Code::Unavailable, Code::DeadlineExceeded, Code::Cancelled, Code::Unknown].contains(&status.code());
         let kind = if silent { Kind::Silent } else { Kind::Refuses };
-        let mut outages = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut outages = self.0.lock();
         let begun = || Outage { kind, purpose, since: now, last: now, logged: None };
         let outage = outages.entry(target).or_insert_with(begun);
         if now.duration_since(outage.last) > OUTAGE_EXPIRY {
@@ -82,7 +82,7 @@ impl Outages {
 
     /// Returns whether an answered call ends an outage that was logged.
     fn answered(&self, target: u64, purpose: Purpose) -> bool {
-        let mut outages = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut outages = self.0.lock();
         let over = |outage: &Outage| outage.purpose == purpose || purpose == Purpose::Replication;
         match outages.get(&target).is_some_and(over) {
             true => outages.remove(&target).is_some_and(|outage| outage.logged.is_some()),

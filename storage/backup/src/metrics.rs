@@ -3,12 +3,13 @@
 mod last_good;
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use basalt_model::backup_target::Contents;
 use basalt_model::volume::Record;
 use basalt_model::{ClusterState, NodeId, Timestamp};
 use basalt_runtime::metrics::counter;
+use parking_lot::Mutex;
 use prometheus::{IntCounter, IntGaugeVec, Opts, Registry};
 
 use last_good::Key;
@@ -63,7 +64,7 @@ impl BackupMetrics {
     /// Updates the gauges from the results of the last backups and trial restores.
     pub fn notify(&self, view: &ClusterState, me: NodeId) {
         // The lock is held throughout, because two tasks call this.
-        let last_good = self.last_good();
+        let last_good = self.last_good.lock();
         self.succeeded_at.reset();
         self.verified.reset();
         self.verified_at.reset();
@@ -80,10 +81,6 @@ impl BackupMetrics {
                 self.set_last_success(view, &key, last_good.get(&key));
             }
         }
-    }
-
-    fn last_good(&self) -> MutexGuard<'_, BTreeMap<Key, Contents>> {
-        self.last_good.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     fn set_last_success(&self, view: &ClusterState, key: &Key, good: Option<&Contents>) {

@@ -22,7 +22,7 @@ impl Pools {
     pub async fn grow(&self, me: NodeId, name: &PoolName, size: u64) -> Result<(), Error> {
         // The lock excludes the removal of the pool and concurrent size changes.
         let _guard = self.exclusive(name).await?;
-        let Some(Slot::Open(_, pool)) = self.slots().get(name).cloned() else {
+        let Some(Slot::Open(_, pool)) = self.slots.lock().get(name).cloned() else {
             return Err(Error::NotFound { what: format!("pool {name}") });
         };
         let mut config = config_of(&pool, me);
@@ -36,7 +36,7 @@ impl Pools {
     /// The kernel refuses the options.
     pub async fn remount(&self, me: NodeId, name: &PoolName, options: &str) -> Result<(), Error> {
         let _guard = self.exclusive(name).await?;
-        let Some(Slot::Open(_, pool)) = self.slots().get(name).cloned() else { return Ok(()) };
+        let Some(Slot::Open(_, pool)) = self.slots.lock().get(name).cloned() else { return Ok(()) };
         let mut config = config_of(&pool, me);
         config.insert(keys::pool::BTRFS_MOUNT_OPTIONS.name().to_owned(), options.to_owned());
         basalt_storage::update_pool(&self.host, name, pool.kind, &config).await

@@ -2,7 +2,7 @@
 //! needs them.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use async_trait::async_trait;
@@ -16,6 +16,7 @@ use basalt_runtime::KeyedLocks;
 use basalt_step::StepError;
 use basalt_storage::image::{ImageFiles, ImageStore};
 use basalt_storage::{Origin, Progress, Store};
+use parking_lot::Mutex;
 use tokio::sync::OwnedMutexGuard;
 
 use crate::{Pools, forgotten_images};
@@ -91,22 +92,18 @@ impl ImageCache {
     /// Protects `fingerprint` from the sweep until the image is added to a project that does not have it in `view`.
     pub fn protect(&self, fingerprint: Fingerprint, view: &StateView) {
         let earlier_owners = owners(view, &fingerprint).cloned().collect();
-        self.pending().insert(fingerprint, PendingImage { since: Instant::now(), earlier_owners });
+        self.pending.lock().insert(fingerprint, PendingImage { since: Instant::now(), earlier_owners });
     }
 
     /// Ends the protection of files that will not become an image, because the project already has the image or has
     /// reached its limit.
     pub fn release(&self, fingerprint: &Fingerprint) {
-        self.pending().remove(fingerprint);
+        self.pending.lock().remove(fingerprint);
     }
 
     /// Ends the protection of images that the replicated state now has: they may be swept once they are removed there.
     pub fn release_registered(&self, view: &StateView) {
-        self.pending().retain(|fingerprint, entry| !entry.is_registered(fingerprint, view));
-    }
-
-    fn pending(&self) -> std::sync::MutexGuard<'_, BTreeMap<Fingerprint, PendingImage>> {
-        self.pending.lock().unwrap_or_else(PoisonError::into_inner)
+        self.pending.lock().retain(|fingerprint, entry| !entry.is_registered(fingerprint, view));
     }
 
     /// Returns the lock to hold while making or removing an image's files, or its copy in `pool`.
@@ -218,7 +215,7 @@ impl ImageCache {
     async fn keep_forgotten(&self, cluster: &dyn Cluster) -> Result<(), String> {
         let mut unknown = self.store.list().await.map_err(|error| error.to_string())?;
         // In this order: an image enters the replicated state before its protection ends.
-        unknown.retain(|fingerprint| !self.pending().contains_key(fingerprint));
+        unknown.retain(|fingerprint| !self.pending.lock().contains_key(fingerprint));
         let fresh = cluster.linearizable().await.map_err(|error| error.to_string())?;
         let known = fresh.fingerprints();
         unknown.retain(|fingerprint| !known.contains(fingerprint));
@@ -239,7 +236,7 @@ impl ImageCache {
             stored.extend(store.images.list().await.unwrap_or_default());
         }
         {
-            let mut pending = self.pending();
+            let mut pending = self.pending.lock();
             pending.retain(|fingerprint, entry| {
                 !entry.is_registered(fingerprint, view) && entry.since.elapsed() < PENDING_TIMEOUT
             });
@@ -256,7 +253,7 @@ impl ImageCache {
             let names: Vec<PoolName> = pools.iter().map(|(name, _)| name.clone()).collect();
             let Some(_idle) = self.try_lock_all(&fingerprint, &names) else { continue };
             // Check again, in this order: an image enters the replicated state before its protection ends.
-            if self.pending().contains_key(&fingerprint) || cluster.view().fingerprints().contains(&fingerprint) {
+            if self.pending.lock().contains_key(&fingerprint) || cluster.view().fingerprints().contains(&fingerprint) {
                 continue;
             }
             for (pool, store) in pools {
@@ -325,10 +322,10 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let image_cache = ImageCache::new(ImageStore::new(dir.path()), Arc::new(Nobody));
         let waits = |before: &[&str], after: &[&str]| {
-            image_cache.pending().clear();
+            image_cache.pending.lock().clear();
             image_cache.protect(fingerprint(), &had_by(before));
             image_cache.release_registered(&had_by(after));
-            !image_cache.pending().is_empty()
+            !image_cache.pending.lock().is_empty()
         };
         assert!(waits(&[], &[]));
         assert!(!waits(&[], &["default"]));
@@ -337,6 +334,6 @@ mod tests {
         assert!(!waits(&["default"], &["default", "own"]));
         assert!(waits(&["default"], &["default"]));
         image_cache.release(&fingerprint());
-        assert!(image_cache.pending().is_empty(), "it came for nothing");
+        assert!(image_cache.pending.lock().is_empty(), "it came for nothing");
     }
 }

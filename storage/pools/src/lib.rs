@@ -25,7 +25,7 @@ pub mod standby_copies;
 pub mod transfers;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
 use basalt_driver::DiskClients;
 use basalt_model::command::PoolCommand;
@@ -35,6 +35,7 @@ use basalt_model::{Cluster, ClusterState, Command, NodeId, PoolName, StateView, 
 use basalt_runtime::CommandRunner;
 use basalt_step::user_error::plain;
 use basalt_storage::{ErrorKind, StorageHost, Store};
+use parking_lot::Mutex;
 use tokio::sync::{OwnedMutexGuard, watch};
 
 pub use basalt_shared::end_export;
@@ -156,7 +157,7 @@ impl Pools {
 
     /// Returns the store of a pool that is ready here; the error says why it is not.
     pub fn get(&self, name: &PoolName) -> Result<Store, String> {
-        match self.slots().get(name) {
+        match self.slots.lock().get(name) {
             Some(Slot::Open(store, _)) => Ok(store.clone()),
             Some(Slot::Failed(failure, _)) => {
                 let why = plain(&failure.why, &[]);
@@ -172,36 +173,24 @@ impl Pools {
             Slot::Open(store, _) => Some((name.clone(), store.clone())),
             Slot::Failed(..) => None,
         };
-        self.slots().iter().filter_map(open).collect()
+        self.slots.lock().iter().filter_map(open).collect()
     }
 
     /// Returns free bytes and size of each pool when it was last checked, which is before the cluster learns that the
     /// pool is ready.
     pub fn space(&self) -> BTreeMap<String, (u64, u64)> {
-        self.measured().clone()
-    }
-
-    fn measured(&self) -> std::sync::MutexGuard<'_, BTreeMap<String, (u64, u64)>> {
-        self.space.lock().unwrap_or_else(std::sync::PoisonError::into_inner)
+        self.space.lock().clone()
     }
 
     /// Whether a pool is missing the status that this host reported: another pool of the same name has replaced it.
     pub fn has_replaced_pool(&self, view: &StateView, me: NodeId) -> bool {
-        let reported = self.reported();
+        let reported = self.reported.lock();
         view.pools.values().any(|pool| !pool.status.contains_key(&me) && reported.contains(&pool.name))
-    }
-
-    fn reported(&self) -> std::sync::MutexGuard<'_, BTreeSet<PoolName>> {
-        self.reported.lock().unwrap_or_else(std::sync::PoisonError::into_inner)
-    }
-
-    fn slots(&self) -> std::sync::MutexGuard<'_, BTreeMap<PoolName, Slot>> {
-        self.slots.lock().unwrap_or_else(std::sync::PoisonError::into_inner)
     }
 
     /// Whether this host has tried to open the pool with its current definition.
     pub fn has_tried_to_open(&self, pool: &Pool) -> bool {
-        self.slots().get(&pool.name).is_some_and(|slot| is_same_definition(slot.definition(), pool))
+        self.slots.lock().get(&pool.name).is_some_and(|slot| is_same_definition(slot.definition(), pool))
     }
 
     /// Whether the pool is open on this member but has failed to report its free space.
@@ -212,7 +201,7 @@ impl Pools {
 
     /// Returns the names of all pools that are defined or still open here.
     pub fn names_to_reconcile(&self, view: &StateView) -> BTreeSet<PoolName> {
-        view.pools.keys().chain(self.slots().keys()).cloned().collect()
+        view.pools.keys().chain(self.slots.lock().keys()).cloned().collect()
     }
 
     /// Locks the pool for one pass of `Pools::reconcile`; `None` while another task holds the lock.
@@ -221,20 +210,20 @@ impl Pools {
     }
 
     fn pool_lock(&self, name: &PoolName) -> Arc<tokio::sync::Mutex<()>> {
-        let mut pool_locks = self.pool_locks.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
+        let mut pool_locks = self.pool_locks.lock();
         Arc::clone(pool_locks.entry(name.clone()).or_default())
     }
 
     /// Opens a defined pool, closes and removes one that is no longer defined, and reports any change.
     pub async fn reconcile(&self, cluster: &Arc<dyn Cluster>, me: NodeId, view: &StateView, name: &PoolName) {
-        self.reported().remove(name);
+        self.reported.lock().remove(name);
         let Some(pool) = view.pools.get(name) else { return self.close(cluster, me, name).await };
-        let previous = self.slots().get(name).cloned();
+        let previous = self.slots.lock().get(name).cloned();
         if let Some(previous) = previous.filter(|previous| has_other_storage(previous.definition(), pool, me)) {
             self.clean_up(cluster, me, name, &previous).await;
-            self.slots().remove(name);
+            self.slots.lock().remove(name);
         }
-        let has_new_config = match self.slots().get_mut(name) {
+        let has_new_config = match self.slots.lock().get_mut(name) {
             Some(Slot::Open(_, definition)) if is_same_definition(definition, pool) => {
                 let changed = definition.config != pool.config;
                 *definition = pool.clone();
@@ -274,17 +263,17 @@ impl Pools {
                 Slot::Failed(Failure { why: basalt_runtime::chain(&error), needs_clean_up }, pool.clone())
             }
         };
-        self.slots().insert(pool.name.clone(), slot);
+        self.slots.lock().insert(pool.name.clone(), slot);
     }
 
     /// Reports the pool's status to the cluster if it changed. Free space is telemetry and does not count as a change.
     async fn report(&self, cluster: &dyn Cluster, me: NodeId, pool: &Pool) {
-        let slot = self.slots().get(&pool.name).cloned();
+        let slot = self.slots.lock().get(&pool.name).cloned();
         let status = match slot {
             Some(Slot::Open(store, _)) => match store.volumes.space().await {
                 Ok(space) => {
                     let figures = (space.total.saturating_sub(space.used), space.total);
-                    self.measured().insert(pool.name.to_string(), figures);
+                    self.space.lock().insert(pool.name.to_string(), figures);
                     PoolStatus::Ready { total: space.total }
                 }
                 Err(error) => PoolStatus::Failed { reason: basalt_runtime::chain(&error) },
@@ -293,7 +282,7 @@ impl Pools {
             None => return,
         };
         // Before the check: from here on, `has_replaced_pool` notices if the pool loses its status.
-        self.reported().insert(pool.name.clone());
+        self.reported.lock().insert(pool.name.clone());
         loop {
             let view = cluster.view();
             // If the pool has another definition by now, another pass follows.
@@ -320,14 +309,14 @@ impl Pools {
         if fresh.pools.contains_key(name) {
             return;
         }
-        let slot = self.slots().get(name).cloned();
+        let slot = self.slots.lock().get(name).cloned();
         if let Some(slot) = slot
             && !self.clean_up(cluster, me, name, &slot).await
         {
             return;
         }
-        self.slots().remove(name);
-        self.measured().remove(name.as_str());
+        self.slots.lock().remove(name);
+        self.space.lock().remove(name.as_str());
     }
 
     /// Removes a pool's data from this host. Returns `false` if the removal should be retried.

@@ -15,9 +15,10 @@ use std::collections::BTreeMap;
 use std::fmt::Debug;
 use std::future::poll_fn;
 use std::pin::pin;
-use std::sync::{Arc, Mutex, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 
 use basalt_model::VolumeId;
+use parking_lot::Mutex;
 use tokio::sync::{Notify, RwLock};
 
 /// The volume locks that are currently in use.
@@ -35,7 +36,7 @@ struct Shared {
 
 impl Locks {
     pub(super) fn of(&self, id: VolumeId) -> VolumeLock {
-        let mut locks = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut locks = self.0.lock();
         if let Some(shared) = locks.get(&id).and_then(Weak::upgrade) {
             return VolumeLock(shared);
         }

@@ -1,7 +1,7 @@
 //! The shared pools of this host, and their driver's view of the cluster state.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use async_trait::async_trait;
 use basalt_driver::DiskClients;
@@ -12,6 +12,7 @@ use basalt_model::{Cluster, ClusterState, NodeId, PoolName, VolumeId};
 use basalt_runtime::BoxError;
 use basalt_shared::{Custodian, Member, Settings, SharedPool};
 use basalt_storage::{Error, StorageHost, Store, Volumes};
+use parking_lot::{Mutex, MutexGuard};
 
 /// The shared pools that are open.
 #[derive(Debug, Default)]
@@ -19,7 +20,7 @@ pub(crate) struct SharedPools(Mutex<BTreeMap<PoolName, Arc<SharedPool>>>);
 
 impl SharedPools {
     pub(crate) fn all(&self) -> MutexGuard<'_, BTreeMap<PoolName, Arc<SharedPool>>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 
     pub(crate) async fn open(

@@ -9,6 +9,7 @@ use basalt_storage::Store;
 use futures_util::StreamExt;
 use futures_util::future::BoxFuture;
 use futures_util::stream::FuturesUnordered;
+use parking_lot::Mutex;
 
 use crate::Pools;
 
@@ -21,7 +22,7 @@ pub type Measurement = BoxFuture<'static, Option<(u64, u64)>>;
 
 /// Last measured free bytes and size of each pool. Neither heartbeats nor metrics scrapes wait for a disk.
 #[derive(Debug, Default)]
-pub struct PoolSpace(std::sync::Mutex<BTreeMap<String, (u64, u64)>>);
+pub struct PoolSpace(Mutex<BTreeMap<String, (u64, u64)>>);
 
 impl PoolSpace {
     /// Measures the pools returned by `open` until shutdown. A pool that hangs keeps its last figures and delays no
@@ -38,16 +39,16 @@ impl PoolSpace {
                 Some((name, found)) = answers.next() => {
                     measuring.remove(&name);
                     match found {
-                        Some(found) => self.lock().insert(name, found),
-                        None => self.lock().remove(&name),
+                        Some(found) => self.0.lock().insert(name, found),
+                        None => self.0.lock().remove(&name),
                     };
                 }
                 _ = tick.tick() => {
                     let open = open();
-                    self.lock().retain(|name, _| open.iter().any(|(open, _)| open == name));
+                    self.0.lock().retain(|name, _| open.iter().any(|(open, _)| open == name));
                     for (name, measured) in open {
                         if measuring.insert(name.clone()) {
-                            let pause = if self.lock().contains_key(&name) { MEASURE_INTERVAL } else { Duration::ZERO };
+                            let pause = if self.0.lock().contains_key(&name) { MEASURE_INTERVAL } else { Duration::ZERO };
                             answers.push(async move {
                                 tokio::time::sleep(pause).await;
                                 (name, measured.await)
@@ -61,16 +62,12 @@ impl PoolSpace {
 
     /// Returns free bytes and size by pool.
     pub fn all(&self) -> BTreeMap<String, (u64, u64)> {
-        self.lock().clone()
+        self.0.lock().clone()
     }
 
     /// Returns free bytes by pool.
     pub fn free(&self) -> BTreeMap<String, u64> {
-        self.lock().iter().map(|(name, (free, _))| (name.clone(), *free)).collect()
-    }
-
-    fn lock(&self) -> std::sync::MutexGuard<'_, BTreeMap<String, (u64, u64)>> {
-        self.0.lock().unwrap_or_else(std::sync::PoisonError::into_inner)
+        self.0.lock().iter().map(|(name, (free, _))| (name.clone(), *free)).collect()
     }
 }
 

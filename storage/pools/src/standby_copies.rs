@@ -10,7 +10,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::path::PathBuf;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use basalt_driver::host::boot_id;
@@ -21,6 +20,7 @@ use basalt_model::volume::{CustomVolume, InstanceGroup};
 use basalt_model::{ClusterState, InstanceId, NodeId, SnapshotId, Timestamp, VolumeId};
 use basalt_runtime::clock::Clock;
 use basalt_runtime::{fs, host_info};
+use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 use uuid::Uuid;
@@ -157,13 +157,10 @@ impl Copies {
         }
     }
 
-    fn records(&self) -> MutexGuard<'_, BTreeMap<InstanceId, CopyRecord>> {
-        self.records.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Returns the recovery point of an instance's copy, if the copy is known to be of the current disk generation.
     pub fn at(&self, instance: &Instance) -> Option<Timestamp> {
-        self.records()
+        self.records
+            .lock()
             .get(&instance.id)
             .filter(|record| record.disk == Some(Disk::of(instance)))
             .map(|record| record.moment.at)
@@ -171,17 +168,17 @@ impl Copies {
 
     /// Whether the copy of an instance is of a disk that was replaced since.
     pub fn is_replaced(&self, instance: &Instance) -> bool {
-        self.records().get(&instance.id).is_some_and(|record| record.is_replaced(instance))
+        self.records.lock().get(&instance.id).is_some_and(|record| record.is_replaced(instance))
     }
 
     /// Returns the result of the last complete round for a volume.
     pub fn copied(&self, id: VolumeId) -> Option<Copied> {
-        self.records().values().find_map(|record| record.round.get(&id).cloned())
+        self.records.lock().values().find_map(|record| record.round.get(&id).cloned())
     }
 
     /// Returns the last complete round of a group, unless a volume was attached or replaced since.
     pub fn round(&self, group: &InstanceGroup<'_>) -> Option<Round> {
-        let round = self.records().get(&group.first().id)?.round.clone();
+        let round = self.records.lock().get(&group.first().id)?.round.clone();
         let roots = group.instances.iter().map(|instance| (VolumeId::from(instance.id), Disk::of(instance)));
         let mut all = roots.chain(group.volumes.iter().map(|volume| (volume.id, Disk::of_volume(volume))));
         all.all(|(id, disk)| round.get(&id).is_some_and(|copied| copied.disk == disk)).then_some(round)
@@ -193,7 +190,8 @@ impl Copies {
             let group = view.copied_group(me, instance);
             !self.is_replaced(instance) && (group.volumes.is_empty() || self.round(&group).is_some())
         };
-        let mut ages: BTreeMap<_, _> = self.records().iter().map(|(id, record)| (*id, self.age(record, now))).collect();
+        let mut ages: BTreeMap<_, _> =
+            self.records.lock().iter().map(|(id, record)| (*id, self.age(record, now))).collect();
         ages.retain(|id, _| view.instances.get(id).is_none_or(counts));
         ages
     }
@@ -226,7 +224,7 @@ impl Copies {
             let disk = round.get(&VolumeId::from(*id)).map(|root| root.disk);
             let record = CopyRecord { moment: *moment, disk, boot: self.boot.clone(), round: round.clone() };
             self.write(*id, &record).await?;
-            self.records().insert(*id, record);
+            self.records.lock().insert(*id, record);
         }
         // These volumes may have belonged to other groups before. The snapshots of those rounds are removed next.
         self.remove_from_rounds(|id, volume| round.contains_key(&volume) && !round.contains_key(&VolumeId::from(id)))
@@ -239,7 +237,7 @@ impl Copies {
     pub async fn rewind(&self, id: InstanceId, disk: Disk, moment: Moment) {
         let _writing = self.writing.acquire().await;
         self.remove_from_rounds(|_, volume| volume == VolumeId::from(id)).await;
-        let round = self.records().get(&id).map(|record| record.round.clone()).unwrap_or_default();
+        let round = self.records.lock().get(&id).map(|record| record.round.clone()).unwrap_or_default();
         self.replace(id, CopyRecord { moment, disk: Some(disk), boot: self.boot.clone(), round }).await;
     }
 
@@ -253,7 +251,7 @@ impl Copies {
     /// Removes volumes from the rounds of instances.
     async fn remove_from_rounds(&self, is_gone: impl Fn(InstanceId, VolumeId) -> bool) {
         let mut changed = Vec::new();
-        for (id, record) in self.records().iter() {
+        for (id, record) in self.records.lock().iter() {
             if record.round.keys().any(|volume| is_gone(*id, *volume)) {
                 changed.push((*id, record.clone()));
             }
@@ -265,7 +263,7 @@ impl Copies {
     }
 
     async fn replace(&self, id: InstanceId, record: CopyRecord) {
-        self.records().insert(id, record.clone());
+        self.records.lock().insert(id, record.clone());
         if let Err(error) = self.write(id, &record).await {
             tracing::warn!(instance = %id, %error, "the age of its standby copy is not known after a restart");
         }
@@ -284,7 +282,7 @@ impl Copies {
 
     /// Forgets copies that this host does not keep any more.
     pub fn retain(&self, is_kept: impl Fn(InstanceId) -> bool) {
-        self.records().retain(|id, _| {
+        self.records.lock().retain(|id, _| {
             let stays = is_kept(*id);
             if !stays {
                 // If the removal fails, it is repeated after the next restart.

@@ -1,12 +1,12 @@
 //! Progress of volumes in transit to this host, and of the memory of VMs that migrate away from it.
 
 use std::collections::BTreeMap;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use basalt_model::VolumeId;
 use basalt_port::transfer::{Rounds, Transfer};
 use basalt_storage::Progress;
+use parking_lot::Mutex;
 
 /// How long the statistics of a finished move are kept, so that the caller of the move can read them.
 const RETENTION: Duration = Duration::from_secs(600);
@@ -30,7 +30,7 @@ pub struct ProgressGuard<'a> {
 impl Transfers {
     /// Publishes the progress of a transfer.
     pub fn show(&self, volume: VolumeId, progress: &Progress) -> ProgressGuard<'_> {
-        self.running().insert(volume, (progress.clone(), Instant::now()));
+        self.running.lock().insert(volume, (progress.clone(), Instant::now()));
         ProgressGuard { transfers: self, volume }
     }
 
@@ -40,23 +40,19 @@ impl Transfers {
             let (done, total) = progress.get();
             Transfer { done, total, took: began.elapsed() }
         };
-        self.running().iter().map(|(volume, running)| (*volume, transfer(running))).collect()
-    }
-
-    fn running(&self) -> MutexGuard<'_, BTreeMap<VolumeId, (Progress, Instant)>> {
-        self.running.lock().unwrap_or_else(PoisonError::into_inner)
+        self.running.lock().iter().map(|(volume, running)| (*volume, transfer(running))).collect()
     }
 
     /// Records the precopy rounds of a move to or from this member.
     pub fn count(&self, volume: VolumeId, rounds: Rounds) {
-        let mut all = self.rounds.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut all = self.rounds.lock();
         all.retain(|_, (_, at)| at.elapsed() < RETENTION);
         all.insert(volume, (rounds, Instant::now()));
     }
 
     /// Returns the precopy rounds of all running and recently finished moves.
     pub fn rounds(&self) -> BTreeMap<VolumeId, Rounds> {
-        let all = self.rounds.lock().unwrap_or_else(PoisonError::into_inner);
+        let all = self.rounds.lock();
         all.iter().map(|(volume, (rounds, _))| (*volume, *rounds)).collect()
     }
 
@@ -67,20 +63,20 @@ impl Transfers {
             return;
         }
         tracing::warn!(%volume, subvolumes, "the pool stores Btrfs subvolumes of a guest as plain directories");
-        let mut all = self.flattened.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut all = self.flattened.lock();
         all.retain(|_, (_, at)| at.elapsed() < RETENTION);
         all.insert(volume, (subvolumes, Instant::now()));
     }
 
     /// Returns how many Btrfs subvolumes have become plain directories in a volume that has just arrived.
     pub fn flattened(&self, volume: VolumeId) -> u64 {
-        self.flattened.lock().unwrap_or_else(PoisonError::into_inner).get(&volume).map_or(0, |(count, _)| *count)
+        self.flattened.lock().get(&volume).map_or(0, |(count, _)| *count)
     }
 }
 
 impl Drop for ProgressGuard<'_> {
     fn drop(&mut self) {
-        let ended = self.transfers.running().remove(&self.volume);
+        let ended = self.transfers.running.lock().remove(&self.volume);
         if let Some((progress, _)) = ended {
             self.transfers.note_losses(self.volume, &progress);
         }

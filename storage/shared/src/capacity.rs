@@ -1,11 +1,11 @@
 //! The capacity of a pool, which is measured once a minute.
 
-use std::sync::Mutex;
 use std::time::{Duration, Instant};
 
 use basalt_storage::{Error, Space};
+use parking_lot::Mutex;
 
-use crate::{SharedPool, lock};
+use crate::SharedPool;
 
 /// How long a measurement is cached, normally and while the pool is full.
 const CACHE_TIME: Duration = Duration::from_secs(60);
@@ -32,7 +32,7 @@ impl SharedPool {
                 self.capacity.measuring.lock().await
             }
         };
-        let known = lock(&self.capacity.known).filter(|(_, until)| Instant::now() < *until);
+        let known = self.capacity.known.lock().filter(|(_, until)| Instant::now() < *until);
         if let Some((space, _)) = known
             && self.backend.link().fault().is_none()
         {
@@ -40,7 +40,7 @@ impl SharedPool {
         }
         let space = self.backend.space().await?;
         let valid = if is_full(space) { CACHE_TIME_IF_FULL } else { CACHE_TIME };
-        *lock(&self.capacity.known) = Some((space, Instant::now() + valid));
+        *self.capacity.known.lock() = Some((space, Instant::now() + valid));
         Ok(space)
     }
 

@@ -219,7 +219,7 @@ impl Volume<'_> {
         // Clear the manifest first, so that a partly removed directory is never saved to the register.
         self.set_record(Some(Record { manifest: None, unpacked: None, ..self.record() })).await?;
         self.export().remove().await?;
-        crate::lock(&self.pool.activity).remove(&self.id);
+        self.pool.activity.lock().remove(&self.id);
         self.set_record(None).await
     }
 }

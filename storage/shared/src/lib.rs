@@ -47,7 +47,7 @@ mod volumes;
 use std::collections::BTreeMap;
 use std::fmt::Debug;
 use std::path::PathBuf;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 
 use async_trait::async_trait;
 use basalt_model::pool::PoolKind;
@@ -55,6 +55,7 @@ use basalt_model::volume::Custody;
 use basalt_model::{Epoch, NodeId, VolumeId};
 use basalt_runtime::{CommandRunner, KeyedLocks, Task, ignore_missing, spawn};
 use basalt_storage::{Error, StorageHost, make_directory};
+use parking_lot::Mutex;
 use uuid::Uuid;
 
 use backend::Backend;
@@ -199,10 +200,6 @@ pub async fn remove(host: &StorageHost, settings: &Settings) -> Result<(), Error
 pub async fn probe(runner: &dyn CommandRunner) -> [(PoolKind, Result<String, String>); 2] {
     let (ceph, directory) = tokio::join!(ceph::probe(runner), directory::probe(runner));
     [(PoolKind::Ceph, ceph), (PoolKind::Shared, directory)]
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 /// Returns a random suffix for object names.

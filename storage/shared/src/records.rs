@@ -4,15 +4,14 @@
 use std::collections::BTreeMap;
 use std::io;
 use std::path::PathBuf;
-use std::sync::Mutex;
 
 use basalt_model::{Epoch, InstanceId, VolumeId};
 use basalt_runtime::{fs, ignore_missing};
 use basalt_storage::confined::Tree;
 use basalt_storage::{FoundVolume, Owner};
+use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
-use crate::lock;
 use crate::manifest::{Archive, Manifest};
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -73,11 +72,11 @@ impl Records {
     }
 
     pub(crate) fn get(&self, id: VolumeId) -> Option<Record> {
-        lock(&self.all).get(&id).cloned()
+        self.all.lock().get(&id).cloned()
     }
 
     pub(crate) fn all(&self) -> Vec<VolumeId> {
-        lock(&self.all).keys().copied().collect()
+        self.all.lock().keys().copied().collect()
     }
 
     /// Writes or removes a record, first on disk and then in memory. Does blocking I/O.
@@ -90,8 +89,8 @@ impl Records {
         }
         let synced = std::fs::File::open(&self.directory).and_then(|directory| directory.sync_all());
         match record {
-            Some(record) => lock(&self.all).insert(id, record),
-            None => lock(&self.all).remove(&id),
+            Some(record) => self.all.lock().insert(id, record),
+            None => self.all.lock().remove(&id),
         };
         synced
     }

@@ -3,13 +3,14 @@
 
 use std::collections::BTreeSet;
 use std::path::PathBuf;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
 use basalt_runtime::fs;
 use basalt_storage::Error;
+use parking_lot::Mutex;
 
 use crate::export::Export;
-use crate::{SharedPool, lock, unique};
+use crate::{SharedPool, unique};
 
 #[derive(Debug, Default)]
 pub(crate) struct Registry {
@@ -27,7 +28,7 @@ struct Dropped {
 
 impl Registry {
     pub(crate) fn is_building(&self, image: &str) -> bool {
-        lock(&self.building).contains(image)
+        self.building.lock().contains(image)
     }
 }
 
@@ -50,7 +51,7 @@ impl Scratch {
 
     /// Takes ownership of an image that is about to be created.
     pub(crate) fn add_image(&mut self, image: &str) {
-        lock(&self.pool.scratch.building).insert(image.to_owned());
+        self.pool.scratch.building.lock().insert(image.to_owned());
         self.images.push(image.to_owned());
     }
 
@@ -58,7 +59,7 @@ impl Scratch {
     /// even if it fails.
     pub(crate) fn disown_images(&mut self) {
         let images = std::mem::take(&mut self.images);
-        lock(&self.pool.scratch.building).retain(|image| !images.contains(image));
+        self.pool.scratch.building.lock().retain(|image| !images.contains(image));
     }
 
     /// Takes ownership of the images of `other`.
@@ -71,7 +72,7 @@ impl Drop for Scratch {
     fn drop(&mut self) {
         let dropped = Dropped { directory: self.directory.clone(), images: self.images.clone() };
         self.disown_images();
-        lock(&self.pool.scratch.dropped).push(dropped);
+        self.pool.scratch.dropped.lock().push(dropped);
     }
 }
 
@@ -85,17 +86,17 @@ impl SharedPool {
     pub(crate) fn adopt_scratch(&self) -> Result<(), Error> {
         let entries = fs::read_dir(self.base.join("tmp")).map_err(|error| self.backend.failed("open", error))?;
         let left = entries.flatten().map(|entry| Dropped { directory: entry.path(), images: Vec::new() });
-        lock(&self.scratch.dropped).extend(left);
+        self.scratch.dropped.lock().extend(left);
         Ok(())
     }
 
     /// Closes and removes the dropped exports. Failures are retried by the next sweep.
     pub(crate) async fn sweep(&self) {
         let _guard = self.scratch.sweeping.lock().await;
-        let all = lock(&self.scratch.dropped).clone();
+        let all = self.scratch.dropped.lock().clone();
         for dropped in all {
             match self.clear(&dropped).await {
-                Ok(()) => lock(&self.scratch.dropped).retain(|other| other.directory != dropped.directory),
+                Ok(()) => self.scratch.dropped.lock().retain(|other| other.directory != dropped.directory),
                 Err(error) => tracing::debug!(%error, "cannot remove a temporary image yet"),
             }
         }

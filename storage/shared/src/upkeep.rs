@@ -10,10 +10,10 @@ use basalt_model::volume::Custody;
 use basalt_runtime::{Task, chain, spawn};
 use basalt_storage::Error;
 
+use crate::SharedPool;
 use crate::claim::Access;
 use crate::commit::Volume;
 use crate::export::Export;
-use crate::{SharedPool, lock};
 
 const TICK: Duration = Duration::from_secs(1);
 const RETRY_INTERVAL: Duration = Duration::from_secs(10);
@@ -57,7 +57,7 @@ async fn maintain(pool: Arc<SharedPool>, id: Option<VolumeId>) {
 
 impl SharedPool {
     fn with_activity<T>(&self, id: VolumeId, change: impl FnOnce(&mut Activity) -> T) -> T {
-        change(lock(&self.activity).entry(id).or_default())
+        change(self.activity.lock().entry(id).or_default())
     }
 
     pub(crate) fn note_use(&self, id: VolumeId) {

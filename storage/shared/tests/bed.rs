@@ -5,8 +5,8 @@ use std::fs::File;
 use std::os::fd::OwnedFd;
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicIsize, Ordering};
-use std::sync::{Arc, Mutex};
 
 use async_trait::async_trait;
 use basalt_model::pool::PoolKind;
@@ -15,6 +15,7 @@ use basalt_model::{Epoch, MemberName, NodeId, PoolName, SnapshotId, VolumeId};
 use basalt_runtime::{CommandOutput, CommandRunner, ExecError, HostRunner, Invocation, Streaming};
 use basalt_shared::{Custodian, Member, Settings, SharedPool};
 use basalt_storage::{Attached, Content, Error, NewVolume, Origin, StorageHost, Store};
+use parking_lot::Mutex;
 use uuid::Uuid;
 
 pub(crate) struct Hosts {
@@ -102,7 +103,7 @@ impl Host {
     }
 
     pub(crate) fn set(&self, id: VolumeId, custody: Custody) {
-        self.script.custody.lock().unwrap().insert(id, custody);
+        self.script.custody.lock().insert(id, custody);
     }
 
     /// What the guard does when the lease ends.
@@ -136,7 +137,7 @@ pub(crate) struct Script {
 #[async_trait]
 impl Custodian for Script {
     fn custody(&self, id: VolumeId) -> Custody {
-        self.custody.lock().unwrap().get(&id).copied().unwrap_or(Custody::Discard(Epoch(u64::MAX)))
+        self.custody.lock().get(&id).copied().unwrap_or(Custody::Discard(Epoch(u64::MAX)))
     }
 
     async fn confirm(&self, id: VolumeId) -> Result<Custody, Error> {

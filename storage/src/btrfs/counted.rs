@@ -8,7 +8,6 @@
 use std::fs::File;
 use std::io;
 use std::path::Path;
-use std::sync::PoisonError;
 
 use super::call::{self, Limit};
 use super::subvolumes::{Pool, Subvolumes};
@@ -115,7 +114,7 @@ impl Limits for Subvolumes {
     }
 
     fn set_limit(&self, directory: &Path, bytes: Option<u64>) -> io::Result<()> {
-        let _limits = self.limits.lock().unwrap_or_else(PoisonError::into_inner);
+        let _limits = self.limits.lock();
         self.pool()?.distribute_limit(id_of(directory)?, bytes)
     }
 
@@ -126,7 +125,7 @@ impl Limits for Subvolumes {
         };
         let mut is_limited = false;
         for volume in std::fs::read_dir(volumes)? {
-            let _limits = self.limits.lock().unwrap_or_else(PoisonError::into_inner);
+            let _limits = self.limits.lock();
             // The volume may have been removed concurrently.
             let Ok(top) = id_of(&volume?.path()) else { continue };
             if let Some(size) = pool.size(top)? {

@@ -10,8 +10,8 @@ use std::ffi::OsString;
 use std::io;
 use std::num::NonZero;
 use std::path::{Path, PathBuf};
-use std::sync::{Mutex, PoisonError};
 
+use parking_lot::Mutex;
 use rustix::fs::{self, AtFlags, Stat};
 use rustix::io::Errno;
 
@@ -197,7 +197,7 @@ impl Mirror {
         let cpus = std::thread::available_parallelism().map_or(1, NonZero::get);
         let threads = chunks.len().div_ceil(CHUNKS_PER_THREAD).min(cpus).min(MAX_THREADS);
         let queue = Mutex::new(chunks.into_iter());
-        let next = || queue.lock().unwrap_or_else(PoisonError::into_inner).next();
+        let next = || queue.lock().next();
         let work = || {
             while let Some(chunk) = next() {
                 chunk.check(source);

@@ -2,11 +2,11 @@
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use async_trait::async_trait;
 use basalt_model::{SnapshotId, VolumeId};
+use parking_lot::Mutex;
 
 use super::stamp::STAMPS;
 use super::temp::TempDirectory;
@@ -55,18 +55,14 @@ struct DraftCache {
 }
 
 impl RegularDrafts {
-    fn lock(&self) -> MutexGuard<'_, DraftCache> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Releases the files that no draft has needed for a long time.
     pub(super) fn expire(&self) {
-        self.lock().spares.retain(|_, (_, since)| since.elapsed() < SPARE_LIFETIME);
+        self.0.lock().spares.retain(|_, (_, since)| since.elapsed() < SPARE_LIFETIME);
     }
 
     /// Releases the spare files and mirror state of a volume.
     pub(super) fn forget(&self, id: VolumeId) {
-        let mut kept = self.lock();
+        let mut kept = self.0.lock();
         kept.spares.remove(&id);
         kept.snapshots.retain(|(volume, _), _| *volume != id);
     }
@@ -123,7 +119,7 @@ impl Draft for DirDraft {
             drop(directory);
             inner.remove_unused();
             if taken.is_ok() && is_used && recurrence == Recurrence::Regular {
-                inner.regular_drafts.lock().snapshots.insert((id, snapshot), mirror);
+                inner.regular_drafts.0.lock().snapshots.insert((id, snapshot), mirror);
             }
             taken
         };
@@ -167,7 +163,7 @@ impl Inner {
         shift::recover(&root)?;
         let spare = match recurrence {
             Recurrence::Once => None,
-            Recurrence::Regular => self.regular_drafts.lock().spares.remove(&id),
+            Recurrence::Regular => self.regular_drafts.0.lock().spares.remove(&id),
         };
         let mut files = match spare {
             Some((files, _)) => files,
@@ -205,12 +201,12 @@ impl Inner {
 
     /// If the snapshot was made from a regular draft, moves its files aside for reuse by the next draft.
     pub(super) fn keep_as_spare(&self, id: VolumeId, snapshot: SnapshotId, directory: &Path) {
-        let Some(mirror) = self.regular_drafts.lock().snapshots.remove(&(id, snapshot)) else { return };
+        let Some(mirror) = self.regular_drafts.0.lock().snapshots.remove(&(id, snapshot)) else { return };
         // On failure, the caller removes the snapshot as usual.
         let Ok(temporary) = self.temp_directory() else { return };
         let files = Files { directory: temporary, mirror };
         if std::fs::rename(directory, files.path()).is_ok() {
-            self.regular_drafts.lock().spares.insert(id, (files, Instant::now()));
+            self.regular_drafts.0.lock().spares.insert(id, (files, Instant::now()));
         }
     }
 }

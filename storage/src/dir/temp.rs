@@ -3,8 +3,10 @@
 use std::fs::File;
 use std::io;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use parking_lot::Mutex;
 
 use super::{DirStore, Inner, make_directory};
 use crate::Error;
@@ -21,15 +23,9 @@ pub(crate) struct TempDirectory {
 #[derive(Debug, Clone, Default)]
 pub(super) struct UnusedDirectories(Arc<Mutex<Vec<PathBuf>>>);
 
-impl UnusedDirectories {
-    fn lock(&self) -> MutexGuard<'_, Vec<PathBuf>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-}
-
 impl Drop for TempDirectory {
     fn drop(&mut self) {
-        self.unused.lock().push(std::mem::take(&mut self.path));
+        self.unused.0.lock().push(std::mem::take(&mut self.path));
     }
 }
 
@@ -65,7 +61,7 @@ impl Inner {
 
     /// Removes the directories that nobody uses any more.
     pub(super) fn remove_unused(&self) {
-        let unused = std::mem::take(&mut *self.unused.lock());
+        let unused = std::mem::take(&mut *self.unused.0.lock());
         unused.iter().for_each(|temp| self.remove_temp(temp));
     }
 

@@ -45,13 +45,13 @@ pub(super) struct UnfinishedChange<'a> {
 
 impl UnfinishedChange<'_> {
     pub(super) fn finish(self) {
-        self.store.unfinished().remove(&self.id);
+        self.store.unfinished.lock().remove(&self.id);
     }
 }
 
 impl ZfsStore {
     pub(super) fn begin_change(&self, id: VolumeId) -> UnfinishedChange<'_> {
-        self.unfinished().insert(id);
+        self.unfinished.lock().insert(id);
         UnfinishedChange { store: self, id, _guard: None }
     }
 
@@ -63,7 +63,7 @@ impl ZfsStore {
 
     /// Completes or reverts a change that an earlier call has left unfinished.
     pub(super) async fn recover(&self, id: VolumeId) -> Result<(), Error> {
-        let is_unfinished = || self.unfinished().contains(&id);
+        let is_unfinished = || self.unfinished.lock().contains(&id);
         if !is_unfinished() {
             return Ok(());
         }
@@ -81,7 +81,7 @@ impl ZfsStore {
             (true | false, false) => {}
         }
         if there || next {
-            self.unfinished().remove(&id);
+            self.unfinished.lock().remove(&id);
         }
         Ok(())
     }
@@ -105,7 +105,7 @@ impl ZfsStore {
         for (id, number) in self.all_branches().await? {
             match number {
                 None => {
-                    self.unfinished().insert(id);
+                    self.unfinished.lock().insert(id);
                     self.recover(id).await?;
                 }
                 // A failure only wastes space, so it does not keep the pool from opening.

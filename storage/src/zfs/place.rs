@@ -41,10 +41,10 @@ impl ZfsStore {
             }
             Some(found) if found.complete => return Err(Error::Epoch { id, found: found.epoch, wanted: epoch }),
             Some(_) => self.remove_datasets(id).await?,
-            None if self.unfinished().contains(&id) => self.remove_datasets(id).await?,
+            None if self.unfinished.lock().contains(&id) => self.remove_datasets(id).await?,
             None => false,
         };
-        self.unfinished().remove(&id);
+        self.unfinished.lock().remove(&id);
         Ok(Place::Free(volume))
     }
 

@@ -2,11 +2,12 @@
 
 use std::collections::BTreeSet;
 use std::path::PathBuf;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 use async_trait::async_trait;
 use basalt_model::{SnapshotId, VolumeId};
 use basalt_runtime::spawn_blocking;
+use parking_lot::Mutex;
 use tokio::sync::RwLockReadGuard;
 
 use super::branches::{UnfinishedChange, UserSnapshot, has_clones};
@@ -38,7 +39,7 @@ impl Lease {
 
 impl Drop for Lease {
     fn drop(&mut self) {
-        self.released.lock().unwrap_or_else(PoisonError::into_inner).extend(self.viewed.take());
+        self.released.lock().extend(self.viewed.take());
     }
 }
 
@@ -281,7 +282,7 @@ impl ZfsStore {
 
     /// Destroys released views. A busy one is left for the next call: it takes space, but blocks nothing.
     pub(super) async fn destroy_released_views(&self) {
-        let released = || self.released.lock().unwrap_or_else(PoisonError::into_inner);
+        let released = || self.released.lock();
         let views = released().clone();
         for view in views {
             match self.remove(&view).await {

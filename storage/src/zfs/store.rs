@@ -2,7 +2,6 @@
 
 use std::collections::BTreeSet;
 use std::path::Path;
-use std::sync::{MutexGuard, PoisonError};
 
 use async_trait::async_trait;
 use basalt_model::{Epoch, InstanceId, VolumeId};
@@ -46,10 +45,6 @@ impl ZfsStore {
             lacks_bases: Default::default(),
             block_size,
         }
-    }
-
-    pub(super) fn unfinished(&self) -> MutexGuard<'_, BTreeSet<VolumeId>> {
-        self.unfinished.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     fn stamp(id: VolumeId, found: &Properties) -> Stamp {
@@ -278,7 +273,7 @@ impl Volumes for ZfsStore {
         let dataset = self.names.volume(id);
         let found = self.zfs.get(&dataset.name, &["origin"]).await?;
         let left = self.remove_datasets(id).await?;
-        self.unfinished().remove(&id);
+        self.unfinished.lock().remove(&id);
         let image = format!("{}/", self.names.directory("images"));
         let origin = found.as_ref().and_then(|found| found.get("origin"));
         // Images are removed on request. Any other origin may have been kept only for this clone.

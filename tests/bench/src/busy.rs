@@ -8,7 +8,7 @@
 
 use std::collections::BTreeMap;
 use std::process::{Command, ExitCode};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result};
@@ -17,6 +17,7 @@ use nix::sys::prctl;
 use nix::sys::signal::Signal;
 use nix::sys::wait::{WaitStatus, wait};
 use nix::unistd::{Pid, getpid, getppid};
+use parking_lot::Mutex;
 
 /// The host is busy if other processes use more than this share of one core during one [`STRETCH`].
 const BUSY: f64 = 0.25;
@@ -70,7 +71,7 @@ impl Watch {
         let readings = Arc::downgrade(&watch.0);
         std::thread::spawn(move || {
             while let Some(readings) = readings.upgrade() {
-                Self(readings).readings().push(Reading::now());
+                readings.lock().push(Reading::now());
                 std::thread::sleep(STRETCH);
             }
         });
@@ -79,16 +80,12 @@ impl Watch {
 
     /// If the host was busy since that moment or just before: the largest share of a core that other processes used.
     pub(super) fn busy_since(&self, since: Instant) -> Option<f64> {
-        let mut readings = self.readings().clone();
+        let mut readings = self.0.lock().clone();
         readings.push(Reading::now());
         // A process that ends during a reading may be counted twice, or only in the next one.
         let cores = std::thread::available_parallelism().map_or(1, usize::from);
         let all = f64::from(u16::try_from(cores).unwrap_or(u16::MAX));
         Some(largest_share(&readings, since).min(all)).filter(|share| *share > BUSY)
-    }
-
-    fn readings(&self) -> MutexGuard<'_, Vec<Reading>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

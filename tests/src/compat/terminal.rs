@@ -3,12 +3,13 @@
 use std::fs::File;
 use std::io::{Read, Write};
 use std::process::{Child, Command, ExitStatus, Stdio};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::thread::JoinHandle;
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
 use nix::pty::{OpenptyResult, Winsize, openpty};
+use parking_lot::Mutex;
 
 use crate::{host, wait};
 
@@ -57,7 +58,7 @@ impl Terminal {
             let mut buffer = [0; 4096];
             // Reading fails (EIO) once the program's side is closed.
             while let Ok(count @ 1..) = output.read(&mut buffer) {
-                seen.lock().unwrap_or_else(PoisonError::into_inner).extend_from_slice(&buffer[..count]);
+                seen.lock().extend_from_slice(&buffer[..count]);
             }
         });
         Ok(Self { child, master, path, shown, reader, read: 0 })
@@ -65,7 +66,7 @@ impl Terminal {
 
     /// Everything that was shown so far.
     pub fn shown(&self) -> String {
-        String::from_utf8_lossy(&self.shown.lock().unwrap_or_else(PoisonError::into_inner)).into_owned()
+        String::from_utf8_lossy(&self.shown.lock()).into_owned()
     }
 
     /// Waits until `text` is shown, after the text of the last call.
@@ -74,7 +75,7 @@ impl Terminal {
     /// If it is not shown in time; the error holds the output.
     pub fn expect(&mut self, text: &str) -> Result<()> {
         let found = wait::until(&format!("{text:?} on the terminal"), Duration::from_secs(60), || {
-            let shown = self.shown.lock().unwrap_or_else(PoisonError::into_inner);
+            let shown = self.shown.lock();
             let at = shown[self.read..].windows(text.len()).position(|part| part == text.as_bytes());
             Ok(at.map(|at| self.read + at + text.len()))
         });

@@ -5,12 +5,13 @@ use std::net::Ipv4Addr;
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Output, Stdio};
-use std::sync::{Mutex, mpsc};
+use std::sync::mpsc;
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
+use parking_lot::Mutex;
 
 use super::fabric::{self, Cut};
 use super::slot::Slot;
@@ -98,11 +99,11 @@ impl Node {
 
     /// Uses `basaltd` and `basalt` from another directory; the agent does so from its next start on.
     pub fn install(&self, programs: &Path) {
-        programs.clone_into(&mut self.programs.lock().unwrap_or_else(std::sync::PoisonError::into_inner));
+        programs.clone_into(&mut self.programs.lock());
     }
 
     fn program(&self, name: &str) -> PathBuf {
-        self.programs.lock().unwrap_or_else(std::sync::PoisonError::into_inner).join(name)
+        self.programs.lock().join(name)
     }
 
     /// Starts the agent, without waiting for it.
@@ -125,7 +126,7 @@ impl Node {
             // Ctrl-C at the terminal must only reach the harness, which then cleans up.
             .process_group(0);
         let child = command.spawn().with_context(|| format!("start {}", self.name))?;
-        *self.process() = Some(child);
+        *self.process.lock() = Some(child);
         Ok(())
     }
 
@@ -148,10 +149,6 @@ impl Node {
         }
         line.extend(self.arguments.iter().cloned());
         line
-    }
-
-    fn process(&self) -> std::sync::MutexGuard<'_, Option<Child>> {
-        self.process.lock().unwrap_or_else(std::sync::PoisonError::into_inner)
     }
 
     /// A program in the node's namespaces. This does not use `ip netns exec`, whose `/sys` has no cgroups.
@@ -192,12 +189,12 @@ impl Node {
 
     /// Process id of the agent.
     pub fn pid(&self) -> Option<i32> {
-        self.process().as_ref().and_then(|c| i32::try_from(c.id()).ok())
+        self.process.lock().as_ref().and_then(|c| i32::try_from(c.id()).ok())
     }
 
     /// Whether the agent's process is running.
     pub fn running(&self) -> bool {
-        match self.process().as_mut() {
+        match self.process.lock().as_mut() {
             Some(child) => matches!(child.try_wait(), Ok(None)),
             None => false,
         }
@@ -205,7 +202,7 @@ impl Node {
 
     /// Kills the agent (`kill -9`), and waits for the end of its process.
     pub fn kill(&self) {
-        if let Some(mut child) = self.process().take() {
+        if let Some(mut child) = self.process.lock().take() {
             let _ = child.kill();
             let _ = child.wait();
         }
@@ -217,12 +214,13 @@ impl Node {
     /// If it does not end in time, or with an error.
     pub fn stop(&self) -> Result<()> {
         self.signal(Signal::SIGTERM)?;
-        let status =
-            wait::until(&format!("{} stops", self.name), Duration::from_secs(60), || match self.process().as_mut() {
+        let status = wait::until(&format!("{} stops", self.name), Duration::from_secs(60), || {
+            match self.process.lock().as_mut() {
                 Some(child) => Ok(child.try_wait()?),
                 None => bail!("it was not running"),
-            })?;
-        *self.process() = None;
+            }
+        })?;
+        *self.process.lock() = None;
         if !status.success() {
             bail!("{} stopped with {status}:\n{}", self.name, self.log_tail(30));
         }

@@ -2,8 +2,8 @@
 //!
 //! No write replaces an earlier one, so a later write cannot hide a lost one.
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex};
 use std::thread::JoinHandle;
 use std::time::Duration;
 
@@ -11,6 +11,7 @@ use anyhow::{Result, ensure};
 use basalt_tests::api::Api;
 use basalt_tests::testbed::{Node, Testbed};
 use basalt_tests::wait;
+use parking_lot::Mutex;
 use serde_json::{Value, json};
 
 use super::SOON;
@@ -53,14 +54,14 @@ impl Writer {
             number += 1;
             let key = format!("user.{number}");
             if self.api.run("PATCH", &self.profile(), &json!({"config": {&key: "written"}})).is_ok() {
-                self.acknowledged.lock().unwrap().push(key);
+                self.acknowledged.lock().push(key);
             }
             std::thread::sleep(PAUSE);
         }
     }
 
     fn acknowledged(&self) -> Vec<String> {
-        self.acknowledged.lock().unwrap().clone()
+        self.acknowledged.lock().clone()
     }
 
     /// Returns how many numbers the container has written, and checks that none is missing.

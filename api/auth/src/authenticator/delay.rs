@@ -4,12 +4,12 @@
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv6Addr};
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use basalt_model::Fingerprint;
 use basalt_service::Error;
 use basalt_service::token::hash_secret;
+use parking_lot::Mutex;
 
 const MAX_DELAY: Duration = Duration::from_secs(15 * 60);
 /// Time without a failure after which the count starts again.
@@ -51,17 +51,13 @@ pub(crate) struct Trial<'a> {
 }
 
 impl Delays {
-    fn entries(&self) -> MutexGuard<'_, BTreeMap<Key, Failures>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Begins an attempt.
     ///
     /// # Errors
     /// The name or the address must still wait. This does not count as a failure.
     pub(crate) fn begin(&self, name: &str, address: Option<IpAddr>, now: Instant) -> Result<Trial<'_>, Error> {
         let keys: Vec<Key> = std::iter::once(Key::Name(hash_secret(name))).chain(address.map(address_key)).collect();
-        let mut entries = self.entries();
+        let mut entries = self.0.lock();
         let remaining = |key: &Key| {
             let failures = entries.get(key)?;
             let delay = Duration::from_secs(1 << failures.count.checked_sub(key.threshold())?.min(16));
@@ -99,7 +95,7 @@ impl Trial<'_> {
     /// Removes this attempt from the failure counts. Earlier failures still count, so that a correct password does not
     /// grant more attempts at the TOTP code.
     pub(crate) fn undo(&self) {
-        let mut entries = self.delays.entries();
+        let mut entries = self.delays.0.lock();
         for (key, last) in &self.keys {
             if let Some(failures) = entries.get_mut(key) {
                 *failures = Failures { count: failures.count.saturating_sub(1), last: *last };
@@ -111,7 +107,7 @@ impl Trial<'_> {
     pub(crate) fn succeed(self) {
         self.undo();
         if let Some((name, _)) = self.keys.first() {
-            self.delays.entries().remove(name);
+            self.delays.0.lock().remove(name);
         }
     }
 }

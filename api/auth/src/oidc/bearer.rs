@@ -1,12 +1,12 @@
 //! Access tokens in the header `Authorization`.
 
 use std::collections::BTreeMap;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use basalt_model::Fingerprint;
 use basalt_port::secret::sha256;
 use basalt_service::Error;
+use parking_lot::Mutex;
 use tokio::time::Instant;
 
 use super::account::{Account, Claims};
@@ -31,18 +31,14 @@ pub(super) struct Tokens {
 }
 
 impl Tokens {
-    fn accepted(&self) -> MutexGuard<'_, BTreeMap<Fingerprint, (String, Instant)>> {
-        self.accepted.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Returns the subject of a token that needs no check yet.
     pub(super) fn subject(&self, token: &str) -> Option<String> {
-        let known = self.accepted().get(&sha256(token.as_bytes())).cloned();
+        let known = self.accepted.lock().get(&sha256(token.as_bytes())).cloned();
         known.filter(|(_, until)| Instant::now() < *until).map(|(subject, _)| subject)
     }
 
     pub(super) fn remember(&self, token: &str, subject: String, until: Instant) {
-        let mut accepted = self.accepted();
+        let mut accepted = self.accepted.lock();
         accepted.insert(sha256(token.as_bytes()), (subject, until));
         if accepted.len() > MAX_CACHED_TOKENS
             && let Some(oldest) = accepted.iter().min_by_key(|(_, (_, until))| *until).map(|(hash, _)| hash.clone())
@@ -76,7 +72,7 @@ impl Tokens {
         let ask = async { provider.userinfo(token).await?.ok_or_else(|| refused("the provider does not accept it")) };
         // A previously valid token is exempt from the budget once, so that invalid tokens cannot lock out users who are
         // logged in.
-        let was_valid = self.accepted().remove(&hash).is_some();
+        let was_valid = self.accepted.lock().remove(&hash).is_some();
         let claims = if was_valid { ask.await } else { self.opaque.spend(ask).await }?;
         Account::of(&claims, &provider.settings).map_err(refused)
     }

@@ -1,9 +1,9 @@
 //! Limits the requests to the provider that callers without valid credentials can cause.
 
-use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 use basalt_service::Error;
+use parking_lot::Mutex;
 use tokio::time::Instant;
 
 /// Attempts that may fail in each `PERIOD`.
@@ -27,7 +27,7 @@ impl Budget {
     }
 
     fn count(&self, change: fn(u32) -> u32) -> u32 {
-        let mut period = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut period = self.0.lock();
         let (start, spent) = period.filter(|(start, _)| start.elapsed() < PERIOD).unwrap_or((Instant::now(), 0));
         *period = Some((start, change(spent).min(ATTEMPTS)));
         change(spent)

@@ -1,7 +1,7 @@
 //! Requests to the provider, and the cache of its endpoints and keys.
 
 use std::fmt::Display;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use basalt_port::clock;
@@ -10,6 +10,7 @@ use basalt_service::Error;
 use http::header::{ACCEPT, AUTHORIZATION};
 use http::request::Builder;
 use http::{Request, Response};
+use parking_lot::Mutex;
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use tokio::time::Instant;
@@ -134,7 +135,7 @@ impl Provider {
 
     /// Returns the endpoints and keys, with the key of `token` if the provider has it.
     pub(super) async fn published(&self, token: Option<&Jwt<'_>>) -> Result<Arc<Published>, Error> {
-        let cached = || self.published.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        let cached = || self.published.lock().clone();
         let usable = |published: &Arc<Published>| token.is_none_or(|token| token.has_key_in(&published.keys));
         if let Some(old) = cached().filter(usable) {
             // One request waits for new keys. The others use the old ones, as all do during an outage.
@@ -166,7 +167,7 @@ impl Provider {
         let fetched = self.fetch().await.map(Arc::new);
         attempts.failed = fetched.as_ref().err().map(|error| (Instant::now(), error.clone()));
         match &fetched {
-            Ok(new) => *self.published.lock().unwrap_or_else(PoisonError::into_inner) = Some(new.clone()),
+            Ok(new) => *self.published.lock() = Some(new.clone()),
             Err(error) => tracing::warn!(%error, "cannot fetch the keys of the OpenID Connect provider"),
         }
         fetched

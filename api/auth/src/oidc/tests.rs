@@ -1,6 +1,6 @@
 //! What depends on time, or on a provider that misbehaves. The suite `oidc` has a real provider.
 
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 use basalt_model::ClusterState;
@@ -9,6 +9,7 @@ use basalt_port::{PortError, clock};
 use basalt_service::Error;
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use parking_lot::Mutex;
 use ring::rand::SystemRandom;
 use ring::signature::{ECDSA_P256_SHA256_FIXED_SIGNING, EcdsaKeyPair, Ed25519KeyPair, KeyPair};
 use serde_json::{Value, json};
@@ -34,8 +35,8 @@ struct Server {
 #[async_trait::async_trait]
 impl Https for Server {
     async fn send(&self, request: Request<Vec<u8>>) -> Result<Response<Vec<u8>>, PortError> {
-        self.asked.lock().unwrap().push(request.uri().path().to_owned());
-        let documents = self.documents.lock().unwrap();
+        self.asked.lock().push(request.uri().path().to_owned());
+        let documents = self.documents.lock();
         let documents = documents.as_object().ok_or_else(|| PortError::Unavailable("down".into()))?;
         Ok(match documents.get(request.uri().path()) {
             Some(document) => Response::new(document.to_string().into_bytes()),
@@ -91,7 +92,7 @@ impl Member {
     }
 
     fn serve(&self, path: &str, document: Value) {
-        self.server.documents.lock().unwrap()[path] = document;
+        self.server.documents.lock()[path] = document;
     }
 
     fn publish(&self, key: u8) {
@@ -104,7 +105,7 @@ impl Member {
     }
 
     fn asked(&self, path: &str) -> usize {
-        self.server.asked.lock().unwrap().iter().filter(|asked| asked.starts_with(path)).count()
+        self.server.asked.lock().iter().filter(|asked| asked.starts_with(path)).count()
     }
 
     async fn check(&self, token: &str) -> Result<Account, Error> {
@@ -140,7 +141,7 @@ async fn old_keys_last_through_an_outage_and_no_longer() {
     let member = Member::new("groups");
     let valid = json!({});
     assert_eq!(member.status(&token(1, &valid)).await, 200);
-    *member.server.documents.lock().unwrap() = Value::Null;
+    *member.server.documents.lock() = Value::Null;
     advance(Duration::from_secs(3600)).await;
     for _ in 0..5 {
         assert_eq!([member.status(&token(1, &valid)).await, member.status(&token(2, &valid)).await], [200, 503]);

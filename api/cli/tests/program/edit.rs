@@ -29,7 +29,7 @@ fn an_empty_edit_and_one_with_unknown_fields_change_nothing() {
             assert_eq!((&*method, at.split('?').next().unwrap()), ("PUT", path));
             assert_eq!(body["description"], "new", "{words:?}");
         }
-        running.server.requests.lock().unwrap().clear();
+        running.server.requests.lock().clear();
     }
 }
 
@@ -135,8 +135,8 @@ fn a_new_profile_waits_for_its_description() {
 fn a_small_change_is_made_again_if_another_was_first() {
     let running = Running::start(true);
     let run = |words: &[&str], overtaken: usize| {
-        running.server.requests.lock().unwrap().clear();
-        *running.server.overtaken.lock().unwrap() = overtaken;
+        running.server.requests.lock().clear();
+        *running.server.overtaken.lock() = overtaken;
         let done =
             if words.contains(&"edit") { running.run_with(words, b"description: new\n") } else { running.run(words) };
         let puts = running.requests().into_iter().filter(|(method, ..)| method == "PUT").count();

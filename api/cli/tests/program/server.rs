@@ -3,7 +3,7 @@
 use std::io::Write;
 use std::path::PathBuf;
 use std::process::{Command, Output, Stdio};
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use axum::body::Body;
@@ -13,6 +13,7 @@ use axum::response::{IntoResponse, Response};
 use axum::routing::any;
 use axum::{Json, Router};
 use basalt_types::instance::{Exec, running};
+use parking_lot::Mutex;
 use serde_json::{Value, json};
 use tokio::sync::watch;
 
@@ -75,7 +76,7 @@ pub(crate) struct Running {
 impl Running {
     pub(crate) fn start(initialised: bool) -> Self {
         let server = Server::default();
-        *server.initialised.lock().unwrap() = initialised;
+        *server.initialised.lock() = initialised;
         let directory = tempfile::tempdir().unwrap();
         let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build().unwrap();
         let path = directory.path().join("unix.socket");
@@ -126,7 +127,7 @@ impl Running {
     }
 
     pub(crate) fn requests(&self) -> Vec<(String, String, Value)> {
-        self.server.requests.lock().unwrap().clone()
+        self.server.requests.lock().clone()
     }
 }
 
@@ -173,7 +174,7 @@ async fn answer(State(server): State<Server>, request: Request) -> Response {
     let path = request.uri().to_string();
     let bytes = axum::body::to_bytes(request.into_body(), 1 << 20).await.unwrap();
     let body: Value = serde_json::from_slice(&bytes).unwrap_or_default();
-    server.requests.lock().unwrap().push((method.clone(), path.clone(), body.clone()));
+    server.requests.lock().push((method.clone(), path.clone(), body.clone()));
     let plain = path.split('?').next().unwrap().to_owned();
     if plain.starts_with(OPERATION) {
         let code = *server.exit.subscribe().wait_for(Option::is_some).await.unwrap();
@@ -197,11 +198,11 @@ async fn answer(State(server): State<Server>, request: Request) -> Response {
         }}));
     }
     if plain == "/1.0/cluster" {
-        *server.initialised.lock().unwrap() = true;
+        *server.initialised.lock() = true;
         server.exit.send_replace(Some(0));
         return started(json!({}));
     }
-    if !*server.initialised.lock().unwrap() {
+    if !*server.initialised.lock() {
         return failed(503, "not initialised: run `basalt init`");
     }
     if let Some(answer) = half_a_pool(&path).or_else(|| moves(&plain)) {
@@ -366,18 +367,18 @@ fn object(path: &str) -> Option<Value> {
 }
 
 fn is_overtaken(server: &Server) -> bool {
-    let mut left = server.overtaken.lock().unwrap();
+    let mut left = server.overtaken.lock();
     let is_overtaken = *left > 0;
     *left = left.saturating_sub(1);
     is_overtaken
 }
 
 pub(crate) fn sent(server: &Server, verb: &str) -> bool {
-    server.requests.lock().unwrap().iter().any(|(method, ..)| method == verb)
+    server.requests.lock().iter().any(|(method, ..)| method == verb)
 }
 
 fn posted(server: &Server, path: &str) -> bool {
-    server.requests.lock().unwrap().iter().any(|(method, to, _)| method == "POST" && to == path)
+    server.requests.lock().iter().any(|(method, to, _)| method == "POST" && to == path)
 }
 
 async fn websocket(
@@ -399,7 +400,7 @@ async fn websocket(
 async fn control(server: Server, mut socket: WebSocket) {
     while let Some(Ok(message)) = socket.recv().await {
         if let Message::Text(text) = message {
-            server.controls.lock().unwrap().push(serde_json::from_str(&text).unwrap());
+            server.controls.lock().push(serde_json::from_str(&text).unwrap());
         }
     }
 }

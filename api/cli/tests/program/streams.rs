@@ -130,7 +130,7 @@ fn an_attached_terminal_is_raw_and_sends_its_size() {
     let pid = nix::unistd::Pid::from_raw(i32::try_from(child.id()).unwrap());
     nix::sys::signal::kill(pid, nix::sys::signal::Signal::SIGWINCH).unwrap();
     let resized = json!({"command": "window-resize", "args": {"width": "120", "height": "50"}});
-    while !running.server.controls.lock().unwrap().contains(&resized) {
+    while !running.server.controls.lock().contains(&resized) {
         assert!(Instant::now() < deadline, "the new size was not sent");
         std::thread::sleep(Duration::from_millis(5));
     }

@@ -2,10 +2,11 @@
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use async_trait::async_trait;
 use bytes::Bytes;
+use parking_lot::Mutex;
 
 use crate::files::{
     FileAttributes, FileEntry, FileError, FileKind, Files, OpenDir, OpenFile, OpenOptions, SetAttributes, Tree,
@@ -35,10 +36,6 @@ impl Default for MemoryFiles {
     }
 }
 
-fn lock(tree: &Entries) -> MutexGuard<'_, BTreeMap<PathBuf, Entry>> {
-    tree.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
 fn at<'a>(tree: &'a mut BTreeMap<PathBuf, Entry>, path: &Path) -> Result<&'a mut Entry, FileError> {
     tree.get_mut(&Path::new("/").join(path)).ok_or(FileError::NotFound)
 }
@@ -58,11 +55,11 @@ fn apply(entry: &mut Entry, set: SetAttributes) {
 
 impl MemoryFiles {
     pub fn content(&self, path: &str) -> Option<Vec<u8>> {
-        lock(&self.0).get(Path::new(path)).map(|entry| entry.content.clone())
+        self.0.lock().get(Path::new(path)).map(|entry| entry.content.clone())
     }
 
     fn add(&self, path: &Path, new: Entry) -> Result<(), FileError> {
-        let mut tree = lock(&self.0);
+        let mut tree = self.0.lock();
         let path = Path::new("/").join(path);
         let parent = path.parent().ok_or(FileError::Exists)?;
         if at(&mut tree, parent)?.attributes.kind != FileKind::Dir {
@@ -77,7 +74,7 @@ impl MemoryFiles {
 
     fn children(&self, path: &Path) -> Vec<FileEntry> {
         let path = Path::new("/").join(path);
-        let tree = lock(&self.0);
+        let tree = self.0.lock();
         let child = |(name, entry): (&PathBuf, &Entry)| {
             if name.parent() != Some(&path) {
                 return None;
@@ -94,7 +91,7 @@ struct MemoryFile(Entries, PathBuf, bool);
 #[async_trait]
 impl OpenFile for MemoryFile {
     async fn read_at(&self, offset: u64, length: usize) -> Result<Bytes, FileError> {
-        let mut tree = lock(&self.0);
+        let mut tree = self.0.lock();
         let content = &at(&mut tree, &self.1)?.content;
         let from = usize::try_from(offset).unwrap_or(usize::MAX).min(content.len());
         let to = from.saturating_add(length).min(content.len());
@@ -102,7 +99,7 @@ impl OpenFile for MemoryFile {
     }
 
     async fn write_at(&self, offset: u64, bytes: Bytes) -> Result<(), FileError> {
-        let mut tree = lock(&self.0);
+        let mut tree = self.0.lock();
         let entry = at(&mut tree, &self.1)?;
         let from = if self.2 { entry.content.len() } else { usize::try_from(offset).unwrap_or(usize::MAX) };
         let to = from.checked_add(bytes.len()).filter(|to| *to < 64 << 20).ok_or(FileError::NoSpace(None))?;
@@ -113,11 +110,11 @@ impl OpenFile for MemoryFile {
     }
 
     async fn attributes(&self) -> Result<FileAttributes, FileError> {
-        Ok(at(&mut lock(&self.0), &self.1)?.attributes.clone())
+        Ok(at(&mut self.0.lock(), &self.1)?.attributes.clone())
     }
 
     async fn set_attributes(&self, set: SetAttributes) -> Result<(), FileError> {
-        apply(at(&mut lock(&self.0), &self.1)?, set);
+        apply(at(&mut self.0.lock(), &self.1)?, set);
         Ok(())
     }
 
@@ -139,11 +136,11 @@ impl OpenDir for MemoryDir {
 #[async_trait]
 impl Files for MemoryFiles {
     async fn stat(&self, _: Tree, path: &Path, _follow: bool) -> Result<FileAttributes, FileError> {
-        Ok(at(&mut lock(&self.0), path)?.attributes.clone())
+        Ok(at(&mut self.0.lock(), path)?.attributes.clone())
     }
 
     async fn set_attributes(&self, _: Tree, path: &Path, set: SetAttributes) -> Result<(), FileError> {
-        apply(at(&mut lock(&self.0), path)?, set);
+        apply(at(&mut self.0.lock(), path)?, set);
         Ok(())
     }
 
@@ -154,7 +151,7 @@ impl Files for MemoryFiles {
                 other => other?,
             }
         }
-        let mut tree = lock(&self.0);
+        let mut tree = self.0.lock();
         let found = at(&mut tree, path)?;
         match found.attributes.kind {
             FileKind::File if how.truncate => apply(found, SetAttributes { size: Some(0), ..Default::default() }),
@@ -166,7 +163,7 @@ impl Files for MemoryFiles {
     }
 
     async fn open_dir(&self, _: Tree, path: &Path) -> Result<Box<dyn OpenDir>, FileError> {
-        at(&mut lock(&self.0), path)?;
+        at(&mut self.0.lock(), path)?;
         Ok(Box::new(MemoryDir(self.children(path))))
     }
 
@@ -176,7 +173,7 @@ impl Files for MemoryFiles {
 
     async fn remove_file(&self, _: Tree, path: &Path) -> Result<(), FileError> {
         let path = Path::new("/").join(path);
-        let mut tree = lock(&self.0);
+        let mut tree = self.0.lock();
         if at(&mut tree, &path)?.attributes.kind == FileKind::Dir {
             return Err(FileError::IsDir);
         }
@@ -188,11 +185,11 @@ impl Files for MemoryFiles {
         if !self.children(path).is_empty() {
             return Err(FileError::NotEmpty);
         }
-        lock(&self.0).remove(&Path::new("/").join(path)).map(drop).ok_or(FileError::NotFound)
+        self.0.lock().remove(&Path::new("/").join(path)).map(drop).ok_or(FileError::NotFound)
     }
 
     async fn rename(&self, _: Tree, from: &Path, to: &Path, replace: bool) -> Result<(), FileError> {
-        let mut tree = lock(&self.0);
+        let mut tree = self.0.lock();
         if !replace && at(&mut tree, to).is_ok() {
             return Err(FileError::Exists);
         }
@@ -207,12 +204,12 @@ impl Files for MemoryFiles {
     }
 
     async fn hard_link(&self, _: Tree, existing: &Path, path: &Path) -> Result<(), FileError> {
-        let same = at(&mut lock(&self.0), existing)?.clone();
+        let same = at(&mut self.0.lock(), existing)?.clone();
         self.add(path, same)
     }
 
     async fn readlink(&self, _: Tree, path: &Path) -> Result<PathBuf, FileError> {
-        let mut tree = lock(&self.0);
+        let mut tree = self.0.lock();
         let found = at(&mut tree, path)?;
         match found.attributes.kind {
             FileKind::Symlink => Ok(String::from_utf8_lossy(&found.content).into_owned().into()),

@@ -2,9 +2,9 @@
 
 use std::any::Any;
 use std::collections::BTreeMap;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use basalt_port::secret;
+use parking_lot::Mutex;
 use tokio::sync::{mpsc, oneshot};
 
 /// Sockets of one secret that may wait until the work takes them.
@@ -36,13 +36,9 @@ impl<S> Waiting<S> {
 }
 
 impl Sockets {
-    fn waiting(&self) -> MutexGuard<'_, BTreeMap<String, Box<dyn Any + Send>>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     fn add<S: Send + 'static>(&self, waiting: Waiting<S>) -> String {
         let secret = secret::random_secret();
-        self.waiting().insert(secret.clone(), Box::new(waiting));
+        self.0.lock().insert(secret.clone(), Box::new(waiting));
         secret
     }
 
@@ -57,7 +53,7 @@ impl Sockets {
     }
 
     pub(super) fn attach<S: Send + 'static>(&self, secret: &str) -> Option<Waiting<S>> {
-        let mut all = self.waiting();
+        let mut all = self.0.lock();
         if let Some(Waiting::Many(sender)) = all.get(secret)?.downcast_ref::<Waiting<S>>() {
             return Some(Waiting::Many(sender.clone()));
         }
@@ -65,7 +61,7 @@ impl Sockets {
     }
 
     pub(super) fn knows(&self, secret: &str) -> bool {
-        self.waiting().contains_key(secret)
+        self.0.lock().contains_key(secret)
     }
 }
 

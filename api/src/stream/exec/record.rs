@@ -2,11 +2,12 @@
 //! are bounded, and lost when the agent restarts.
 
 use std::collections::VecDeque;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 use basalt_model::InstanceId;
 use basalt_port::{ExecRequest, GuestIo, Guests};
 use bytes::Bytes;
+use parking_lot::Mutex;
 use tokio_util::sync::CancellationToken;
 
 use super::super::fd::Fd;
@@ -23,12 +24,8 @@ const MAX_STREAMS: usize = 64;
 pub(crate) struct Recordings(Mutex<VecDeque<(InstanceId, String, Bytes)>>);
 
 impl Recordings {
-    fn kept(&self) -> std::sync::MutexGuard<'_, VecDeque<(InstanceId, String, Bytes)>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     fn keep(&self, id: InstanceId, name: String, bytes: Bytes) {
-        let mut kept = self.kept();
+        let mut kept = self.0.lock();
         if kept.len() >= MAX_STREAMS {
             kept.pop_front();
         }
@@ -46,15 +43,15 @@ impl Recordings {
 
     /// Returns the names of an instance's recordings.
     pub(crate) fn list(&self, id: InstanceId) -> Vec<String> {
-        self.kept().iter().filter(|(owner, ..)| *owner == id).map(|(_, name, _)| name.clone()).collect()
+        self.0.lock().iter().filter(|(owner, ..)| *owner == id).map(|(_, name, _)| name.clone()).collect()
     }
 
     pub(crate) fn get(&self, id: InstanceId, name: &str) -> Option<Bytes> {
-        self.kept().iter().find(|(owner, n, _)| *owner == id && n == name).map(|(.., bytes)| bytes.clone())
+        self.0.lock().iter().find(|(owner, n, _)| *owner == id && n == name).map(|(.., bytes)| bytes.clone())
     }
 
     pub(crate) fn remove(&self, id: InstanceId, name: &str) -> bool {
-        let mut kept = self.kept();
+        let mut kept = self.0.lock();
         let before = kept.len();
         kept.retain(|(owner, n, _)| *owner != id || n != name);
         kept.len() < before

@@ -19,7 +19,7 @@ use crate::world::{World, eventually, offline};
 impl World {
     /// Returns how many members were asked for a part of their host since the last call.
     fn asked(&self, part: HostPart) -> usize {
-        let mut asked = self.telemetry.2.lock().unwrap();
+        let mut asked = self.telemetry.2.lock();
         assert!(asked.iter().all(|(which, version)| *which == part && *version <= self.state().version), "{asked:?}");
         std::mem::take(&mut *asked).len()
     }

@@ -5,10 +5,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::path::PathBuf;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use basalt_model::{InstanceId, PoolName};
 use basalt_types::history::History;
+use parking_lot::Mutex;
 
 use super::Range;
 use super::archive::{self, Archive};
@@ -70,10 +70,6 @@ impl Store {
         Store { directory, recent: Mutex::default() }
     }
 
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<Object, Recent>> {
-        self.recent.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     fn path(&self, object: &Object) -> PathBuf {
         self.directory.join(object.file_name())
     }
@@ -81,7 +77,7 @@ impl Store {
     /// Adds samples, and saves the 5 minutes that have ended. After an error, the other files are still written.
     pub(super) fn record(&self, now: u64, samples: Vec<(Object, Point)>) -> io::Result<()> {
         let mut due = Vec::new();
-        let mut all = self.lock();
+        let mut all = self.recent.lock();
         all.retain(|object, recent| {
             if let Some(time) = recent.unsaved.take_if(|time| *time / archive::STEP != now / archive::STEP) {
                 due.push((self.path(object), time, recent.ring.fold(time, archive::STEP)));
@@ -103,7 +99,7 @@ impl Store {
 
     /// Returns the rings of an object, with the samples that are not saved yet.
     fn load(&self, object: &Object) -> (Ring, Archive) {
-        let Recent { ring, unsaved } = self.lock().get(object).cloned().unwrap_or_default();
+        let Recent { ring, unsaved } = self.recent.lock().get(object).cloned().unwrap_or_default();
         let mut archive = Archive::read(&self.path(object));
         if let Some(time) = unsaved {
             archive.put(time, ring.fold(time, archive::STEP));
@@ -142,7 +138,7 @@ impl Store {
     /// Returns the history of an instance for its next owner; empty if there is none.
     pub fn export(&self, id: InstanceId) -> Vec<u8> {
         let object = Object::Instance(id);
-        let is_recent = self.lock().contains_key(&object);
+        let is_recent = self.recent.lock().contains_key(&object);
         if !is_recent && !self.path(&object).exists() {
             return Vec::new();
         }
@@ -158,7 +154,7 @@ impl Store {
         let mut samples = Recent::default().ring;
         let Some((theirs, rest)) = Archive::decode(bytes) else { return Ok(()) };
         if samples.decode(rest).is_some() {
-            self.lock().entry(object.clone()).or_default().ring.fill(&samples, now);
+            self.recent.lock().entry(object.clone()).or_default().ring.fill(&samples, now);
         }
         let fill = |ours: &mut Archive| ours.rings.iter_mut().zip(&theirs.rings).for_each(|(a, b)| a.fill(b, now));
         Archive::update(&self.path(&object), fill)
@@ -168,12 +164,12 @@ impl Store {
     pub(super) fn objects(&self) -> BTreeSet<Object> {
         let files = std::fs::read_dir(&self.directory).into_iter().flatten().flatten();
         let mut all: BTreeSet<_> = files.filter_map(|file| Object::of_file(file.file_name().to_str()?)).collect();
-        all.extend(self.lock().keys().cloned());
+        all.extend(self.recent.lock().keys().cloned());
         all
     }
 
     pub(super) fn remove(&self, object: &Object) -> io::Result<()> {
-        self.lock().remove(object);
+        self.recent.lock().remove(object);
         match std::fs::remove_file(self.path(object)) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
             outcome => outcome,
@@ -216,7 +212,7 @@ mod tests {
         let year = restarted.read(&Object::Member, Range::Year, now);
         assert_eq!((known(&year.cpu), known(&year.cpu_peak)), (vec![2.25], vec![33.0]));
         store.record(now + 3600, Vec::new()).unwrap();
-        assert!(store.lock().is_empty(), "what is no longer sampled takes no memory");
+        assert!(store.recent.lock().is_empty(), "what is no longer sampled takes no memory");
     }
 
     #[test]

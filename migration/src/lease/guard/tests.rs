@@ -1,12 +1,12 @@
 use std::fs::File;
 use std::future::pending;
 use std::os::fd::OwnedFd;
-use std::sync::{Mutex, PoisonError};
 
 use async_trait::async_trait;
 use basalt_driver::{Event, GuestAccess, GuestSpec, GuestStatus, InstanceDriver, Links, Probe, Usage};
 use basalt_model::instance::Engine;
 use basalt_runtime::HostRunner;
+use parking_lot::Mutex;
 use tokio::sync::mpsc;
 use uuid::Uuid;
 
@@ -21,7 +21,7 @@ struct Silent(Mutex<BTreeSet<InstanceId>>);
 
 impl Silent {
     fn killed(&self) -> BTreeSet<InstanceId> {
-        std::mem::take(&mut *self.0.lock().unwrap_or_else(PoisonError::into_inner))
+        std::mem::take(&mut *self.0.lock())
     }
 }
 
@@ -59,7 +59,7 @@ impl InstanceDriver for Silent {
         if id == STUCK || !mode.force {
             return pending().await;
         }
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).insert(id);
+        self.0.lock().insert(id);
         Ok(())
     }
 

@@ -6,7 +6,7 @@ mod round;
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
-use std::sync::{Arc, Mutex, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use async_trait::async_trait;
@@ -19,6 +19,7 @@ use basalt_pools::{Pools, VolumeGuard};
 use basalt_runtime::fs;
 use basalt_step::StepError;
 use basalt_storage::{Point, Recurrence, Store};
+use parking_lot::Mutex;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use super::Context;
@@ -211,7 +212,7 @@ impl SendSlots {
             acquired.extend(permits.clone().acquire_owned().await);
         }
         let slot = Arc::new(Mutex::new(acquired));
-        let mut taken = self.taken.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut taken = self.taken.lock();
         taken.retain(|_, slot| slot.strong_count() > 0);
         taken.insert(copy, Arc::downgrade(&slot));
         slot
@@ -220,9 +221,9 @@ impl SendSlots {
     /// Frees the slot of a transfer that waits for its receiver. If the receiver returns, the transfer finishes without
     /// a slot, because it holds locks for which transfers with a slot may be waiting.
     fn release(&self, copy: VolumeId) {
-        let slot = self.taken.lock().unwrap_or_else(PoisonError::into_inner).remove(&copy);
+        let slot = self.taken.lock().remove(&copy);
         if let Some(slot) = slot.as_ref().and_then(Weak::upgrade) {
-            slot.lock().unwrap_or_else(PoisonError::into_inner).clear();
+            slot.lock().clear();
         }
     }
 }

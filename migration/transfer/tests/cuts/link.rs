@@ -2,8 +2,8 @@
 
 use std::io;
 use std::pin::Pin;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard};
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
@@ -11,6 +11,7 @@ use async_trait::async_trait;
 use basalt_runtime::{Shutdown, Supervisor};
 use basalt_storage::Store;
 use basalt_transfer::{Connection, Freeze, Library, Link, Refusal, Request, Scratch, Sessions, VolumeExport};
+use parking_lot::Mutex;
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 use tokio::io::{AsyncRead, AsyncWrite, DuplexStream, ReadBuf};
@@ -88,13 +89,9 @@ impl Faulty {
         self.exporter.compress.store(true, Ordering::Relaxed);
     }
 
-    fn lock(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap()
-    }
-
     /// From now on, nothing goes wrong.
     pub(crate) fn repair(&self) {
-        self.lock().plan = Plan::default();
+        self.state.lock().plan = Plan::default();
     }
 
     /// Waits until the receiver should be killed.
@@ -114,7 +111,7 @@ impl Faulty {
 
     /// Ends the sender, and waits until it has given back everything.
     pub(crate) async fn stop(&self) {
-        let supervisors = std::mem::take(&mut self.lock().supervisors);
+        let supervisors = std::mem::take(&mut self.state.lock().supervisors);
         for supervisor in supervisors {
             supervisor.shutdown().cancel();
             supervisor.drain(Duration::from_secs(20)).await.unwrap();
@@ -123,7 +120,7 @@ impl Faulty {
 
     /// The sender for a new connection, and the number of bytes after which that breaks.
     fn next(&self, number: u64) -> Option<(Arc<Sessions>, usize)> {
-        let mut state = self.lock();
+        let mut state = self.state.lock();
         let State { plan, sessions, supervisors } = &mut *state;
         if plan.kill_at == Some(number) {
             return None;

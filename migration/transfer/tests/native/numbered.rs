@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::io;
 use std::path::PathBuf;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
 use async_trait::async_trait;
 use basalt_model::pool::PoolKind;
@@ -11,6 +11,7 @@ use basalt_model::{SnapshotId, VolumeId};
 use basalt_storage::delta::{Before, State, receive_changes, send_changes};
 use basalt_storage::fake::FakeStore;
 use basalt_storage::{Attached, Build, Built, Error, Guid, Native, NativeBuild, NewVolume, Point, Progress, Store};
+use parking_lot::Mutex;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use uuid::Uuid;
 
@@ -25,7 +26,7 @@ struct Numbers(Arc<Mutex<BTreeMap<(VolumeId, SnapshotId), Uuid>>>);
 
 impl Numbers {
     fn of(&self, volume: VolumeId, snapshot: SnapshotId) -> Uuid {
-        *self.0.lock().unwrap().entry((volume, snapshot)).or_insert_with(Uuid::new_v4)
+        *self.0.lock().entry((volume, snapshot)).or_insert_with(Uuid::new_v4)
     }
 }
 
@@ -122,7 +123,7 @@ impl NativeBuild for NumberedBuild {
         receive_changes("numbered pool", &into, input, progress).await?;
         self.build.snapshot(point, guid).await?;
         self.present = Uuid::from_bytes(state);
-        self.numbers.0.lock().unwrap().insert((self.volume, point), self.present);
+        self.numbers.0.lock().insert((self.volume, point), self.present);
         Ok(())
     }
 }

@@ -76,11 +76,11 @@ async fn pass(agent: &Arc<Agent>, id: VolumeId, may_retry: bool) -> Pass {
 
 /// Removes a volume that was deleted while this member was away, or that a move has left here.
 async fn leftover(agent: &Agent, id: VolumeId) -> Pass {
-    let pool = agent.volumes.leftovers().get(&id).cloned();
+    let pool = agent.volumes.leftovers.lock().get(&id).cloned();
     let Some(pool) = pool else { return Pass::Gone };
     match execute::remove_leftover(agent, &pool, id).await {
         Ok(()) => {
-            agent.volumes.leftovers().remove(&id);
+            agent.volumes.leftovers.lock().remove(&id);
             agent.volumes.sizes.forget(id);
             Pass::Gone
         }

@@ -27,7 +27,7 @@ use std::fs::File;
 use std::io;
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 use async_trait::async_trait;
 use basalt_driver::{Drivers, GuestStatus, State};
@@ -45,6 +45,7 @@ use basalt_step::user_error::answer;
 use basalt_storage::confined::{Attributes, Chroot, Listing, Node, NodeKind};
 use basalt_storage::shift;
 use bytes::Bytes;
+use parking_lot::Mutex;
 use rustix::io::Errno;
 
 use owner::{Ids, Owners};
@@ -315,7 +316,7 @@ impl OpenDir for GuestDirectory {
         let listing = Arc::clone(&self.listing);
         let owners = Arc::clone(&self.owners);
         let list = move || {
-            let found = listing.lock().unwrap_or_else(PoisonError::into_inner).next(count)?;
+            let found = listing.lock().next(count)?;
             let entry =
                 |(name, found): (OsString, Attributes)| FileEntry { name, attributes: attributes(&found, &owners) };
             Ok(found.into_iter().map(entry).collect())

@@ -12,7 +12,7 @@
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use basalt_driver::{GuestStatus, State};
@@ -22,6 +22,7 @@ use basalt_model::keys::instance;
 use basalt_model::{Command, InstanceId, StateView};
 use basalt_runtime::Backoff;
 use basalt_step::StepError;
+use parking_lot::Mutex;
 
 use super::boot::StoppedAtBoot;
 use super::plan::{Actual, Desired, HostStep, plan, ran, settled};
@@ -47,18 +48,14 @@ pub(crate) struct PendingStarts {
 impl PendingStarts {
     /// Whether `id` must wait.
     pub(crate) fn contains(&self, id: InstanceId) -> bool {
-        lock(&self.on_hold).contains(&id)
+        self.on_hold.lock().contains(&id)
     }
 
     /// Returns the desired state, with `boot_is_due` cleared if the user has started or stopped the instance since.
     pub(crate) fn with_boot_status(&self, wanted: Desired) -> Desired {
-        let boot_is_due = lock(&self.due).get(&wanted.id) == Some(&wanted.run.request);
+        let boot_is_due = self.due.lock().get(&wanted.id) == Some(&wanted.run.request);
         Desired { boot_is_due, ..wanted }
     }
-}
-
-fn lock<T>(held: &Mutex<T>) -> MutexGuard<'_, T> {
-    held.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 /// One guest to start; values sort in start order.
@@ -101,8 +98,8 @@ pub(crate) async fn queue(agent: &Agent, view: &StateView) -> StartQueue {
             down.push(QueuedStart { request: Some(wanted.run.request), ..next });
         }
     }
-    *lock(&agent.pending_starts.due) = due;
-    *lock(&agent.pending_starts.on_hold) = queue.iter().map(|next| next.id).collect();
+    *agent.pending_starts.due.lock() = due;
+    *agent.pending_starts.on_hold.lock() = queue.iter().map(|next| next.id).collect();
     let now: StoppedAtBoot = down.iter().filter_map(|next| Some((next.id, next.request?))).collect();
     let at_boot = agent.ctx.boot.down(now);
     queue.extend(down.into_iter().filter(|next| at_boot.get(&next.id) == next.request.as_ref()));
@@ -213,7 +210,7 @@ pub(crate) async fn run(agent: Arc<Agent>, queue: StartQueue) {
             },
             None => true,
         };
-        lock(&agent.pending_starts.on_hold).remove(&next.id);
+        agent.pending_starts.on_hold.lock().remove(&next.id);
         agent.wake(next.id);
         if !starts {
             continue;

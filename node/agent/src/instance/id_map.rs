@@ -6,7 +6,6 @@
 //! another instance of this node already has some of its IDs (after a move), an instance gets a new range.
 
 use std::collections::BTreeMap;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use basalt_driver::IdMap;
 use basalt_model::id_map::{HostIds, parse_host_ids};
@@ -14,6 +13,7 @@ use basalt_model::instance::{Config, Instance, Intent};
 use basalt_model::keys::instance as keys;
 use basalt_model::{InstanceId, NodeId, StateView};
 use basalt_step::StepError;
+use parking_lot::Mutex;
 
 /// Size of all ranges of earlier releases, which recorded none.
 const LEGACY_RANGE_SIZE: u32 = 65_536;
@@ -119,7 +119,7 @@ impl IdMaps {
         instance: &Instance,
         options: &IdMapOptions,
     ) -> Result<IdMap, StepError> {
-        let mut chosen = self.lock();
+        let mut chosen = self.0.lock();
         let is_here = |other: &Instance| other.placement.owner().is_some_and(|(owner, _)| owner == me);
         chosen.retain(|id, _| *id == instance.id || view.instances.get(id).is_some_and(is_here));
         let current_range = chosen.get(&instance.id).copied().or_else(|| recorded(instance));
@@ -162,12 +162,8 @@ impl IdMaps {
 
     /// Reverts a choice, because the instance still runs with `range`.
     pub(super) fn keep(&self, id: InstanceId, range: IdMap) -> IdMap {
-        self.lock().insert(id, range);
+        self.0.lock().insert(id, range);
         range
-    }
-
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<InstanceId, IdMap>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

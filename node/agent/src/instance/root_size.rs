@@ -4,13 +4,13 @@
 //! failure here, and a change while the agent was down. A VM's disk grows only at its start: it could not shrink again.
 
 use std::collections::BTreeMap;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use basalt_driver::State;
 use basalt_model::instance::{Instance, Kind};
 use basalt_model::{InstanceId, StateView};
 use basalt_pools::layout;
 use basalt_step::StepError;
+use parking_lot::Mutex;
 
 use super::plan::{Actual, Desired};
 use crate::Context;
@@ -28,10 +28,6 @@ struct Sizes {
 }
 
 impl RootSizes {
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<InstanceId, Sizes>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Resizes the volume of a stopped container whose root size has changed since its last pass.
     pub(super) async fn follow(
         &self,
@@ -47,7 +43,7 @@ impl RootSizes {
         let Ok(root) = layout::root(view, instance) else { return };
         let is_stopped = actual.guest.as_ref().is_none_or(|guest| guest.state == State::Stopped);
         let has_changed = {
-            let mut all = self.lock();
+            let mut all = self.0.lock();
             let sizes = all.entry(instance.id).or_insert(Sizes { last: root.size, accepted: root.size });
             if is_stopped || wanted.job.is_some() {
                 sizes.accepted = root.size;
@@ -73,7 +69,7 @@ impl RootSizes {
         size: Option<u64>,
         resized: Result<(), StepError>,
     ) -> Result<(), StepError> {
-        let mut all = self.lock();
+        let mut all = self.0.lock();
         let Some(sizes) = all.get_mut(&instance.id) else { return resized };
         match resized {
             Ok(()) => sizes.accepted = size,
@@ -86,6 +82,6 @@ impl RootSizes {
     }
 
     pub(super) fn forget(&self, id: InstanceId) {
-        self.lock().remove(&id);
+        self.0.lock().remove(&id);
     }
 }

@@ -1,7 +1,7 @@
 //! Resource usage of running guests, kept in memory: sampled at a fixed interval, more often just after a start.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use basalt_driver::{DiskUsage, FileSystemUsage, GuestStatus, InstanceDriver, Link, Links, Measured, State};
@@ -15,6 +15,7 @@ use basalt_pools::layout;
 use basalt_port::rates::Counters;
 use basalt_port::{LiveCpuTime, LiveDisk, LiveFileSystem, LiveInterface, LiveState};
 use futures_util::{FutureExt, StreamExt};
+use parking_lot::Mutex;
 
 use crate::Agent;
 use crate::device::nic;
@@ -57,19 +58,15 @@ struct Sample {
 pub struct Samples(Mutex<BTreeMap<InstanceId, Sample>>);
 
 impl Samples {
-    fn lock(&self) -> std::sync::MutexGuard<'_, BTreeMap<InstanceId, Sample>> {
-        self.0.lock().unwrap_or_else(std::sync::PoisonError::into_inner)
-    }
-
     /// Records a guest's latest status; drops the sample if the guest does not run.
     pub(crate) fn guest(&self, id: InstanceId, found: Option<&GuestStatus>) {
         let running = found.filter(|g| g.state != State::Stopped);
         match running.and_then(|g| g.pid.map(|pid| (pid, g.started_at.unwrap_or_default()))) {
             None => {
-                self.lock().remove(&id);
+                self.0.lock().remove(&id);
             }
             Some((pid, started_at)) => {
-                let mut samples = self.lock();
+                let mut samples = self.0.lock();
                 if samples.get(&id).is_none_or(|s| s.pid != pid) {
                     let live = LiveState { pid, started_at, ..LiveState::default() };
                     let first_seen = Instant::now();
@@ -84,21 +81,21 @@ impl Samples {
 
     /// Drops the figures of a guest that was just started: they are from its previous run.
     pub(crate) fn started(&self, id: InstanceId) {
-        self.lock().remove(&id);
+        self.0.lock().remove(&id);
     }
 
     fn pid(&self, id: InstanceId) -> Option<u32> {
-        self.lock().get(&id).map(|sample| sample.pid)
+        self.0.lock().get(&id).map(|sample| sample.pid)
     }
 
     /// Drops the sample of a guest.
     pub(super) fn forget(&self, id: InstanceId) {
-        self.lock().remove(&id);
+        self.0.lock().remove(&id);
     }
 
     /// Returns all samples, from memory.
     pub fn all(&self) -> BTreeMap<InstanceId, LiveState> {
-        self.lock().iter().map(|(id, sample)| (*id, sample.live.clone())).collect()
+        self.0.lock().iter().map(|(id, sample)| (*id, sample.live.clone())).collect()
     }
 
     fn due(&self) -> Vec<(InstanceId, bool)> {
@@ -119,12 +116,12 @@ impl Samples {
             let period = |took: Duration| DISK_INTERVAL.max(took.saturating_mul(DISK_INTERVAL_FACTOR));
             sample.disk_taken.is_none_or(|(taken, took)| now.duration_since(taken) >= period(took))
         };
-        self.lock().iter().filter(|(_, s)| due(s)).map(|(id, s)| (*id, disk(s))).collect()
+        self.0.lock().iter().filter(|(_, s)| due(s)).map(|(id, s)| (*id, disk(s))).collect()
     }
 
     /// Stores a measurement. `disk` is the duration of the disk measurement; `None` if disk usage was not measured.
     fn keep(&self, id: InstanceId, kind: Kind, measured: LiveState, disk: Option<Duration>) -> Option<LiveState> {
-        let mut samples = self.lock();
+        let mut samples = self.0.lock();
         let sample = samples.get_mut(&id)?;
         let (disk_used, disk_total) = match disk {
             Some(_) => (measured.disk_used, measured.disk_total),

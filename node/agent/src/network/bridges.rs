@@ -12,13 +12,14 @@ mod spec;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
 use basalt_driver::{GuestStatus, State};
 use basalt_model::instance::Instance;
 use basalt_model::network::{Network, NetworkKind};
 use basalt_model::{InstanceId, Mac, NetworkName, StateView, Version};
 use basalt_net::{BridgeSpec, Host, IfName, PortRules};
+use parking_lot::Mutex;
 
 use super::filter;
 use super::proxies::Translations;
@@ -118,10 +119,6 @@ impl Networks {
         self.host.check_dnsmasq(&spec).await.map_err(|error| basalt_runtime::chain(&error))
     }
 
-    fn applied_specs(&self) -> std::sync::MutexGuard<'_, BTreeMap<NetworkName, (BridgeSpec, Option<String>)>> {
-        self.applied_specs.lock().unwrap_or_else(std::sync::PoisonError::into_inner)
-    }
-
     /// Creates or updates the defined bridges, and removes those that are no longer defined. Returns the networks that
     /// cannot be set up, each with the reason.
     pub(crate) async fn pass(&self, ctx: &Context, view: &StateView) -> BTreeMap<NetworkName, String> {
@@ -166,7 +163,8 @@ impl Networks {
             }
             let name = &network.name;
             let wanted = wanted(network, view, ctx.me)?;
-            let done = self.applied_specs().get(name).is_some_and(|(made, error)| *made == wanted && error.is_none());
+            let done =
+                self.applied_specs.lock().get(name).is_some_and(|(made, error)| *made == wanted && error.is_none());
             if !done
                 && let Err(error) = self.update(ctx, view, network).await
                 && !self.is_usable(name)
@@ -185,12 +183,12 @@ impl Networks {
 
     /// Whether guests can use a bridge, even if it is not quite as configured.
     fn is_usable(&self, network: &NetworkName) -> bool {
-        self.applied_specs().get(network).is_some_and(|(_, error)| error.is_none())
+        self.applied_specs.lock().get(network).is_some_and(|(_, error)| error.is_none())
     }
 
     /// Fully reconciles a bridge with the latest state.
     async fn ensure(&self, ctx: &Context, network: &Network) -> Result<(), String> {
-        let has_acls = self.acls.applied().contains_key(&network.name);
+        let has_acls = self.acls.applied.lock().contains_key(&network.name);
         if !has_acls {
             // Load the ACLs before any guest can join the bridge. A failure is logged, and keeps the guests that need
             // the ACLs from starting.
@@ -207,8 +205,12 @@ impl Networks {
     async fn update(&self, ctx: &Context, view: &StateView, network: &Network) -> Result<(), String> {
         let lock = self.lock.lock().await;
         let wanted = latest(ctx, network)?;
-        let made =
-            self.applied_specs().get(&network.name).filter(|(_, error)| error.is_none()).map(|(made, _)| made.clone());
+        let made = self
+            .applied_specs
+            .lock()
+            .get(&network.name)
+            .filter(|(_, error)| error.is_none())
+            .map(|(made, _)| made.clone());
         if made.is_some_and(|made| with_leases_of(&made, &wanted) == wanted) {
             match self.host.ensure_leases(&wanted).await {
                 // Another program has removed the bridge.
@@ -234,7 +236,7 @@ impl Networks {
             tracing::warn!(network = %network.name, %error, "cannot create or update the network; trying again");
         }
         let error = if is_usable { None } else { done.clone().err() };
-        self.applied_specs().insert(network.name.clone(), (wanted, error));
+        self.applied_specs.lock().insert(network.name.clone(), (wanted, error));
         done
     }
 
@@ -255,7 +257,7 @@ impl Networks {
         instance: &Instance,
     ) -> Result<(), String> {
         let rules = filter::of(view, instance);
-        if rules.is_empty() && self.with_rules().as_ref().is_some_and(|ids| !ids.contains(&instance.id)) {
+        if rules.is_empty() && self.with_rules.lock().as_ref().is_some_and(|ids| !ids.contains(&instance.id)) {
             return Ok(());
         }
         let mut interface_rules = self.interface_rules.lock().await;
@@ -295,18 +297,14 @@ impl Networks {
 
     async fn load_rules(&self, interface_rules: &mut InterfaceRules) -> Result<(), String> {
         let all: Vec<PortRules> = interface_rules.rules.values().flatten().cloned().collect();
-        if let Some(ids) = self.with_rules().as_mut() {
+        if let Some(ids) = self.with_rules.lock().as_mut() {
             ids.extend(interface_rules.rules.keys());
         }
         interface_rules.applied = false;
         self.host.ensure_ports(&all).await.map_err(|e| basalt_runtime::chain(&e))?;
         interface_rules.applied = true;
-        *self.with_rules() = Some(interface_rules.rules.keys().copied().collect());
+        *self.with_rules.lock() = Some(interface_rules.rules.keys().copied().collect());
         Ok(())
-    }
-
-    fn with_rules(&self) -> std::sync::MutexGuard<'_, Option<BTreeSet<InstanceId>>> {
-        self.with_rules.lock().unwrap_or_else(std::sync::PoisonError::into_inner)
     }
 
     /// Removes our bridges that the cluster does not define; the quorum must confirm this first.
@@ -321,9 +319,9 @@ impl Networks {
         for name in strays.into_iter().filter(|name| !defined(&fresh, name)) {
             match self.host.remove_bridge(&name).await {
                 Ok(()) => {
-                    self.applied_specs().retain(|network, _| network.as_str() != name.as_str());
-                    self.acls.applied().retain(|network, _| network.as_str() != name.as_str());
-                    self.owners.lock().unwrap_or_else(std::sync::PoisonError::into_inner).remove(&name);
+                    self.applied_specs.lock().retain(|network, _| network.as_str() != name.as_str());
+                    self.acls.applied.lock().retain(|network, _| network.as_str() != name.as_str());
+                    self.owners.lock().remove(&name);
                 }
                 Err(error) => tracing::warn!(bridge = %name, %error, "the bridge could not be removed; trying again"),
             }

@@ -11,12 +11,13 @@ use std::collections::BTreeMap;
 use std::fs::OpenOptions;
 use std::io::{self, Read, Write};
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use basalt_model::InstanceId;
 use nix::fcntl::{Flock, FlockArg};
+use parking_lot::Mutex;
 use tokio::sync::{mpsc, watch};
 
 use super::directory::{directory_error, load, open_wake, replace, slot_path};
@@ -81,7 +82,7 @@ impl FakeHost {
 
     /// Makes each `op` take this long from now on. Not stored in the directory.
     pub fn set_delay(&self, op: Op, delay: Duration) {
-        self.lock().delays.insert(op, delay);
+        self.memory.lock().delays.insert(op, delay);
     }
 
     /// Sets whether the guest ignores a clean stop.
@@ -116,7 +117,7 @@ impl FakeHost {
             })?;
         }
         let next = self.boot()? + 1;
-        self.lock().boot = next;
+        self.memory.lock().boot = next;
         self.with_directory("boot", |directory| replace(&directory.join("boot"), next.to_string().as_bytes()))?;
         Ok(())
     }
@@ -191,11 +192,11 @@ impl FakeHost {
                 Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(0),
                 Err(error) => Err(error),
             })?;
-        Ok(stored.unwrap_or_else(|| self.lock().boot))
+        Ok(stored.unwrap_or_else(|| self.memory.lock().boot))
     }
 
     pub(super) fn delay(&self, op: Op) -> Duration {
-        self.lock().delays.get(&op).copied().unwrap_or_default()
+        self.memory.lock().delays.get(&op).copied().unwrap_or_default()
     }
 
     pub(super) fn next_pid(&self) -> u32 {
@@ -209,7 +210,7 @@ impl FakeHost {
 
     /// Makes `listener` the only receiver of events.
     pub(super) fn listen(self: &Arc<Self>, listener: mpsc::Sender<Event>) {
-        let first = self.lock().listener.replace(listener).is_none();
+        let first = self.memory.lock().listener.replace(listener).is_none();
         if !first {
             return;
         }
@@ -248,16 +249,12 @@ impl FakeHost {
 
     fn notify(&self, id: InstanceId) {
         self.changes.send_modify(|n| *n += 1);
-        let listener = self.lock().listener.clone();
+        let listener = self.memory.lock().listener.clone();
         if listener
             .is_some_and(|listener| matches!(listener.try_send(Event { id }), Err(mpsc::error::TrySendError::Full(_))))
         {
             tracing::warn!(instance = %id, "the fake host's event queue is full");
         }
-    }
-
-    fn lock(&self) -> MutexGuard<'_, Memory> {
-        self.memory.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     fn ids(&self) -> Result<Vec<InstanceId>, Error> {
@@ -270,18 +267,18 @@ impl FakeHost {
             ids.sort();
             Ok(ids)
         })?;
-        Ok(stored.unwrap_or_else(|| self.lock().slots.keys().copied().collect()))
+        Ok(stored.unwrap_or_else(|| self.memory.lock().slots.keys().copied().collect()))
     }
 
     fn slot(&self, id: InstanceId) -> Result<Slot, Error> {
         let stored = self.with_directory("read", |directory| load(directory, id))?;
-        Ok(stored.unwrap_or_else(|| self.lock().slots.get(&id).cloned().unwrap_or_default()))
+        Ok(stored.unwrap_or_else(|| self.memory.lock().slots.get(&id).cloned().unwrap_or_default()))
     }
 
     /// The only way to change a slot: under the lock of this process and, in a directory, under a lock shared by all
     /// processes.
     pub(super) fn edit<T>(&self, id: InstanceId, edit: impl FnOnce(&mut Slot) -> T) -> Result<T, Error> {
-        let mut memory = self.lock();
+        let mut memory = self.memory.lock();
         let Some(directory) = &self.directory else {
             return Ok(edit(memory.slots.entry(id).or_default()));
         };

@@ -10,11 +10,12 @@ use std::os::fd::AsRawFd;
 use std::os::unix::fs::{MetadataExt, PermissionsExt, lchown};
 use std::os::unix::net::UnixListener as Listener;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use basalt_model::InstanceId;
 use basalt_runtime::{Task, block_in_place, fs, ignore_missing, spawn};
+use parking_lot::Mutex;
 use tokio::net::UnixListener;
 use tokio::sync::{Semaphore, mpsc};
 
@@ -47,7 +48,7 @@ impl Default for Sockets {
 impl Sockets {
     /// Returns the calls from all sockets. The receiver can be taken only once.
     pub fn calls(&self) -> Option<mpsc::Receiver<Call>> {
-        self.receiver.lock().unwrap_or_else(PoisonError::into_inner).take()
+        self.receiver.lock().take()
     }
 
     /// Returns a sender with which an engine adds calls that arrive by other means.
@@ -60,7 +61,7 @@ impl Sockets {
     ///
     /// `directory` is the guest's runtime directory, where no one else can change anything.
     pub fn open(&self, id: InstanceId, directory: &Path, path: &Path, owner: [u32; 2]) -> io::Result<()> {
-        let mut listeners = self.listeners();
+        let mut listeners = self.listeners.lock();
         let is_there = fs::symlink_metadata(path).is_ok_and(|found| [found.uid(), found.gid()] == owner);
         if is_there && listeners.get(&id).is_some_and(|listener| !listener.is_finished()) {
             return Ok(());
@@ -72,11 +73,7 @@ impl Sockets {
 
     /// Stops listening. The caller must remove the socket file.
     pub fn close(&self, id: InstanceId) {
-        self.listeners().remove(&id);
-    }
-
-    fn listeners(&self) -> MutexGuard<'_, BTreeMap<InstanceId, Task<()>>> {
-        self.listeners.lock().unwrap_or_else(PoisonError::into_inner)
+        self.listeners.lock().remove(&id);
     }
 }
 

@@ -4,7 +4,9 @@
 //! monitor was killed, the guest's init may survive, so the task waits for it too.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
+
+use parking_lot::Mutex;
 
 use crate::Event;
 use basalt_model::InstanceId;
@@ -38,7 +40,7 @@ impl Watcher {
     /// Sends an event when the guest has ended. Watching the same process again does nothing.
     pub fn watch(&self, target: WatchTarget) {
         let WatchTarget { id, process, init } = target;
-        if self.lock().insert(id, process) == Some(process) {
+        if self.watched.lock().insert(id, process) == Some(process) {
             return;
         }
         let events = self.events.clone();
@@ -65,15 +67,11 @@ impl Watcher {
             let _ = events.send(Event { id }).await;
         });
     }
-
-    fn lock(&self) -> std::sync::MutexGuard<'_, BTreeMap<InstanceId, Process>> {
-        self.watched.lock().unwrap_or_else(PoisonError::into_inner)
-    }
 }
 
 /// Stops tracking the process, unless another one has taken its place.
 fn forget(watched: &Mutex<BTreeMap<InstanceId, Process>>, id: InstanceId, process: Process) {
-    let mut watched = watched.lock().unwrap_or_else(PoisonError::into_inner);
+    let mut watched = watched.lock();
     if watched.get(&id) == Some(&process) {
         watched.remove(&id);
     }

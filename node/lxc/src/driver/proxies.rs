@@ -2,12 +2,12 @@
 
 use std::collections::BTreeMap;
 use std::io;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use basalt_driver::{Error, GuestStatus};
 use basalt_model::InstanceId;
 use basalt_model::device::Side;
 use basalt_runtime::fs;
+use parking_lot::Mutex;
 
 use super::{LxcDriver, step};
 use crate::device::{Device, of_config};
@@ -45,7 +45,7 @@ impl LxcDriver {
         let id = found.id;
         let Some(init) = found.pid.and_then(Process::find) else { return };
         if self.missing(id, init).is_empty() {
-            self.faults().remove(&id);
+            self.proxy_faults.lock().remove(&id);
             return;
         }
         let Some(_lock) = self.locks.try_lock(id) else { return };
@@ -60,7 +60,10 @@ impl LxcDriver {
             faults.extend(renewed.await.err().map(|error| named(&proxy, &error).to_string()));
         }
         let fault = faults.join("; ");
-        if !fault.is_empty() && init.alive() && self.faults().insert(id, fault.clone()) != Some(fault.clone()) {
+        if !fault.is_empty()
+            && init.alive()
+            && self.proxy_faults.lock().insert(id, fault.clone()) != Some(fault.clone())
+        {
             tracing::error!(instance = %id, fault, "proxies of a running guest do not work; trying again");
         }
     }
@@ -68,7 +71,7 @@ impl LxcDriver {
     /// Terminates the proxies of a stopped guest. Until they exit, they keep its network namespace and root mount
     /// alive.
     pub(super) async fn end_proxies(&self, id: InstanceId) {
-        self.faults().remove(&id);
+        self.proxy_faults.lock().remove(&id);
         if let Err(error) = end_all(self.directory(id).path()).await {
             tracing::warn!(instance = %id, %error, "cannot fully clean up the guest's proxies");
         }
@@ -79,10 +82,6 @@ impl LxcDriver {
         let directory = self.directory(id);
         let config = fs::read_to_string(directory.file("config")).unwrap_or_default();
         proxies(&config).filter(|proxy| !proxy.works(directory.path(), init)).collect()
-    }
-
-    fn faults(&self) -> MutexGuard<'_, BTreeMap<InstanceId, String>> {
-        self.proxy_faults.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

@@ -5,7 +5,7 @@
 use std::collections::BTreeMap;
 use std::fs::File;
 use std::io;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use basalt_driver::Event;
@@ -14,6 +14,7 @@ use basalt_model::InstanceId;
 use basalt_runtime::{BoxError, Task, chain, fs, spawn};
 use basalt_vm::agent::{cd, mark_templates_written, read_access, set_clock};
 use basalt_vmm::protocol::{Notice, Request};
+use parking_lot::Mutex;
 use tokio::sync::mpsc;
 
 use super::host::{Host, blocking};
@@ -46,14 +47,10 @@ impl RunningGuests {
         RunningGuests { host, wakeups, all: Mutex::default() }
     }
 
-    fn all(&self) -> MutexGuard<'_, BTreeMap<InstanceId, GuestTasks>> {
-        self.all.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Supervises a guest until its monitor exits, unless it is already supervised. `memory` is the saved memory that
     /// it has just resumed from.
     pub(super) fn supervise(&self, id: InstanceId, process: Process, memory: Option<Arc<File>>) {
-        let mut all = self.all();
+        let mut all = self.all.lock();
         if all.get(&id).is_some_and(|tasks| tasks.process == process) {
             return;
         }
@@ -83,7 +80,7 @@ impl RunningGuests {
                 let _ = monitor.notify("announce it", Request::Announce).await;
             }
         };
-        if let Some(tasks) = self.all().get_mut(&id) {
+        if let Some(tasks) = self.all.lock().get_mut(&id) {
             tasks.announce_on_networks = Some(spawn("announce a microVM", announce));
         }
     }

@@ -3,10 +3,11 @@
 use std::collections::BTreeMap;
 use std::io;
 use std::net::{IpAddr, SocketAddr};
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 use basalt_runtime::Shutdown;
+use parking_lot::Mutex;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream, UdpSocket};
 use tokio::sync::watch;
@@ -85,7 +86,7 @@ struct Slot {
 
 impl Slot {
     fn take(connected: &ConnectionCounts, from: IpAddr) -> Option<Self> {
-        let mut counts = connected.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
+        let mut counts = connected.lock();
         let all: usize = counts.values().sum();
         let own = counts.get(&from).copied().unwrap_or(0);
         if all >= MAX_CONNECTIONS || own >= MAX_CONNECTIONS_PER_ADDRESS {
@@ -98,7 +99,7 @@ impl Slot {
 
 impl Drop for Slot {
     fn drop(&mut self) {
-        let mut counts = self.connected.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
+        let mut counts = self.connected.lock();
         match counts.get_mut(&self.from) {
             Some(count) if *count > 1 => *count -= 1,
             Some(_) | None => {

@@ -11,13 +11,13 @@ mod rules;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use basalt_model::keys::bridge::{BRIDGE_MTU, IPV4_ADDRESS};
 use basalt_model::network::span::{PORT, host_routes, overhead};
 use basalt_runtime::{chain, fs};
 use ipnet::IpNet;
+use parking_lot::Mutex;
 use tokio::net::{UdpSocket, lookup_host};
 use tokio::time::timeout;
 
@@ -54,15 +54,15 @@ pub(super) struct TunnelState {
 
 impl TunnelState {
     pub(super) fn problems(&self) -> BTreeMap<IfName, String> {
-        locked(&self.problems).clone()
+        self.problems.lock().clone()
     }
 
     pub(super) fn underlay(&self) -> Option<Underlay> {
-        locked(&self.underlay).clone()
+        self.underlay.lock().clone()
     }
 
     fn is_own(&self, ip: IpAddr, links: &[Link]) -> bool {
-        let mut own = locked(&self.own);
+        let mut own = self.own.lock();
         *own = link_with_address(links, ip).map(|_| ip).or(*own);
         *own == Some(ip)
     }
@@ -71,14 +71,10 @@ impl TunnelState {
         let found = timeout(LOOKUP_TIMEOUT, lookup_host(member)).await.ok().and_then(Result::ok);
         // The order of several addresses may change from one lookup to the next.
         let found = found.and_then(|all| all.map(|address| address.ip()).min());
-        let mut known = locked(&self.addresses);
+        let mut known = self.addresses.lock();
         known.extend(found.map(|ip| (member.to_owned(), ip)));
         known.get(member).copied()
     }
-}
-
-fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 /// The addresses of a tunnel's ends, all of one family.
@@ -123,7 +119,7 @@ impl Host {
             problems.push(format!("restart the instances whose addresses have changed: {}", chain(&error)));
         }
         problems.extend(route_conflict(spec, &fs::read_to_string("/proc/thread-self/net/route").unwrap_or_default()));
-        let mut known = locked(&self.spans.problems);
+        let mut known = self.spans.problems.lock();
         if problems.is_empty() {
             known.remove(&spec.name);
         } else {
@@ -133,7 +129,7 @@ impl Host {
 
     /// Ends the connection of a bridge with other hosts, if it has one.
     pub(super) async fn release_span(&self, state: &State, bridge: &IfName) -> Result<(), Error> {
-        locked(&self.spans.problems).remove(bridge);
+        self.spans.problems.lock().remove(bridge);
         self.remove_tunnel(state, bridge).await?;
         reassigned::remove(&*self.runner, state, bridge).await
     }
@@ -167,7 +163,7 @@ impl Host {
             netlink::delete(link.index).await.map_err(failed(&spec.name, "delete an earlier tunnel"))?;
         }
         let ends = self.ends(span, &links, problems).await;
-        *locked(&self.spans.underlay) = ends.as_ref().and_then(|ends| underlay(ends, &links));
+        *self.spans.underlay.lock() = ends.as_ref().and_then(|ends| underlay(ends, &links));
         let Some(ends) = ends else { return self.remove_tunnel(state, &spec.name).await };
         state.write(INTERFACE_FILE, name.as_str())?;
         if let Err(error) = rules::ensure(&*self.runner, state, spec, &name, &ends).await {

@@ -14,12 +14,13 @@
 //! **Failure.** A guest that does not release the dead device stays without contact until it reboots.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
 use basalt_model::InstanceId;
 use basalt_runtime::{Backoff, BoxError, chain};
 use basalt_vm::agent::{Port, probe_port};
+use parking_lot::Mutex;
 use serde_json::json;
 
 use super::{CONNECT_TIMEOUT, Host, agent_status};
@@ -63,18 +64,14 @@ impl PendingContacts {
     /// Adds a guest until the returned guard is dropped.
     fn add(&self, id: InstanceId) -> Arc<()> {
         let guard = Arc::new(());
-        let mut guests = self.lock();
+        let mut guests = self.0.lock();
         guests.retain(|_, guard| guard.strong_count() > 0);
         guests.insert(id, Arc::downgrade(&guard));
         guard
     }
 
     pub(super) fn contains(&self, id: InstanceId) -> bool {
-        self.lock().get(&id).is_some_and(|guard| guard.strong_count() > 0)
-    }
-
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<InstanceId, Weak<()>>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock().get(&id).is_some_and(|guard| guard.strong_count() > 0)
     }
 }
 

@@ -13,7 +13,7 @@
 
 use std::collections::BTreeMap;
 use std::path::Path;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use basalt_driver::Event;
@@ -21,6 +21,7 @@ use basalt_driver::host::process::Process;
 use basalt_model::InstanceId;
 use basalt_runtime::{Task, chain, spawn, spawn_blocking};
 use basalt_vm::agent::{cd, mark_templates_written, set_clock};
+use parking_lot::Mutex;
 use tokio::sync::mpsc;
 
 use super::contact::{self, Device};
@@ -63,12 +64,12 @@ impl Listeners {
 
     /// Stops the listener, so that no vsock device is plugged in.
     pub(super) fn leave(&self, id: InstanceId) {
-        self.tasks.lock().unwrap_or_else(PoisonError::into_inner).remove(&id);
+        self.tasks.lock().remove(&id);
     }
 
     /// Listens until the process ends. Listening again to the same process does nothing.
     pub(super) fn listen(&self, id: InstanceId, process: Process, since: EventsSince) {
-        let mut tasks = self.tasks.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut tasks = self.tasks.lock();
         if tasks.get(&id).is_some_and(|(known, _)| *known == process) {
             return;
         }

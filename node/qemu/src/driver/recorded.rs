@@ -86,13 +86,13 @@ impl QemuDriver {
 
     /// Checks that this host has the machine type with which a VM was first started.
     pub(super) async fn check_board(&self, program: &Path, board: &str) -> Result<(), Error> {
-        if self.boards().contains(board) {
+        if self.boards.lock().contains(board) {
             return Ok(());
         }
         // QEMU may have been upgraded since it was last asked.
         let found = probe::boards(&*self.host.runner, program).await.map_err(no_answer)?;
         let is_known = found.contains(board);
-        *self.boards() = found;
+        *self.boards.lock() = found;
         if is_known {
             Ok(())
         } else {
@@ -110,7 +110,7 @@ impl QemuDriver {
         if recorded.board == NEWEST_BOARD {
             let board = qmp.run(&QomGet { path: "/machine", property: "type" }).await;
             recorded.board = board.map_err(qmp_error(guest.id, WRITE))?.trim_end_matches("-machine").to_owned();
-            self.boards().insert(recorded.board.clone());
+            self.boards.lock().insert(recorded.board.clone());
         }
         write(guest.id, &guest.vm()?.state, recorded).await
     }

@@ -2,12 +2,12 @@
 //! until vsock works again. Requests of users wait for that.
 
 use std::collections::BTreeMap;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use basalt_driver::Error;
 use basalt_driver::host::process::Process;
 use basalt_model::InstanceId;
+use parking_lot::Mutex;
 use tokio::time::{Instant, sleep, timeout_at};
 
 /// Time after a resume for which requests wait for the guest agent. The guest may have no agent.
@@ -21,7 +21,7 @@ pub(super) struct Returning(Mutex<BTreeMap<InstanceId, (Process, Instant)>>);
 impl Returning {
     pub(super) fn expect(&self, id: InstanceId, process: Process) {
         let now = Instant::now();
-        let mut guests = self.lock();
+        let mut guests = self.0.lock();
         guests.retain(|_, (_, deadline)| *deadline > now);
         guests.insert(id, (process, now + TIMEOUT));
     }
@@ -31,7 +31,7 @@ impl Returning {
     where
         F: Future<Output = Result<(), Error>>,
     {
-        let expected = self.lock().get(&id).copied();
+        let expected = self.0.lock().get(&id).copied();
         let Some((_, deadline)) = expected.filter(|(process, end)| *end > Instant::now() && process.alive()) else {
             return;
         };
@@ -42,11 +42,7 @@ impl Returning {
                 Ok(Ok(())) => break,
             }
         }
-        self.lock().retain(|other, held| *other != id || Some(*held) != expected);
-    }
-
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<InstanceId, (Process, Instant)>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock().retain(|other, held| *other != id || Some(*held) != expected);
     }
 }
 

@@ -8,9 +8,9 @@ use std::io::{self, Write};
 use std::os::fd::OwnedFd;
 use std::os::unix::process::ExitStatusExt;
 use std::process::ExitStatus;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use async_trait::async_trait;
+use parking_lot::Mutex;
 use tokio::process::{ChildStdin, ChildStdout};
 
 use super::{Attached, CommandOutput, CommandRunner, ExecError, Invocation, Streaming};
@@ -85,7 +85,7 @@ impl ScriptedRunner {
 
     fn add_rule(&self, argv: &[&str], prefix: bool, answer: Answer) -> &Self {
         let argv: Vec<String> = argv.iter().map(|&arg| arg.to_owned()).collect();
-        let mut state = self.lock();
+        let mut state = self.state.lock();
         match state.rules.iter_mut().find(|rule| rule.argv == argv && rule.prefix == prefix) {
             Some(rule) => rule.answers.push_back(answer),
             None => {
@@ -101,26 +101,22 @@ impl ScriptedRunner {
 
     /// Every command so far, in order.
     pub fn calls(&self) -> Vec<Invocation> {
-        self.lock().calls.clone()
+        self.state.lock().calls.clone()
     }
 
     /// The argument vectors of every command so far, in order.
     pub fn argvs(&self) -> Vec<Vec<String>> {
-        self.lock().calls.iter().map(Invocation::argv).collect()
+        self.state.lock().calls.iter().map(Invocation::argv).collect()
     }
 
     /// Commands in the script that were never run.
     pub fn unused(&self) -> Vec<Vec<String>> {
-        let state = self.lock();
+        let state = self.state.lock();
         state.rules.iter().filter(|rule| !rule.used).map(|rule| rule.argv.clone()).collect()
     }
 
-    fn lock(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     fn answer(&self, invocation: &Invocation) -> Answer {
-        let mut state = self.lock();
+        let mut state = self.state.lock();
         state.calls.push(invocation.clone());
         let argv = invocation.argv();
         let Some(rule) = state.rules.iter_mut().find(|rule| rule.matches(&argv)) else {

@@ -1,7 +1,7 @@
 //! Backup files of an instance's storage volumes, which are nested in the instance's backup file before its root disk.
 
 use std::io;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 use async_trait::async_trait;
 use basalt_backup::archive;
@@ -14,6 +14,7 @@ use basalt_types::backup_file::Index;
 use bytes::Bytes;
 use futures_util::stream::{self, BoxStream};
 use futures_util::{StreamExt, TryStreamExt};
+use parking_lot::Mutex;
 use tokio::io::{AsyncWriteExt, DuplexStream};
 
 /// Size of the buffer between the enclosing file and the reader of an enclosed file, in bytes.
@@ -44,7 +45,7 @@ impl SharedFile {
     }
 
     pub(super) fn take(&self) -> Result<archive::BackupFile, PortError> {
-        let file = self.0.lock().unwrap_or_else(PoisonError::into_inner).take();
+        let file = self.0.lock().take();
         file.ok_or_else(|| PortError::Invalid("the backup file is damaged within one of its storage volumes".into()))
     }
 
@@ -59,7 +60,7 @@ impl SharedFile {
                 break;
             }
         }
-        *self.0.lock().unwrap_or_else(PoisonError::into_inner) = Some(file);
+        *self.0.lock() = Some(file);
         Ok(())
     }
 }

@@ -27,7 +27,7 @@ impl Link {
         let index = row.get("index").and_then(Datum::as_integer);
         // Only databases of clusters have both.
         let Some((cluster, index)) = cluster.zip(index) else { return Ok(()) };
-        let mut newest = self.shared.newest();
+        let mut newest = self.shared.newest.lock();
         match newest.filter(|(known, seen)| *known == cluster && index < *seen) {
             Some((_, seen)) => Err(format!(
                 "its data is older (entry {index}) than previously seen from its cluster (entry {seen}); after \

@@ -1,6 +1,6 @@
-use std::sync::Mutex;
 use std::sync::atomic::AtomicU64;
 
+use parking_lot::Mutex;
 use serde_json::{Value, json};
 use tokio::sync::{Notify, watch};
 
@@ -147,7 +147,7 @@ fn partially_written_requests_count_as_not_sent() {
 fn feeds_fall_back_to_older_methods() {
     let shared = shared(options(false));
     let feed = Arc::new(Feed::new(1, vec![MonitorTable::new("T", &[])]));
-    shared.feeds().insert(1, Arc::downgrade(&feed));
+    shared.feeds.lock().insert(1, Arc::downgrade(&feed));
     let mut link = connected(&shared);
     let unknown = |id: &Value| json!({"id": id, "result": null, "error": "unknown method"});
     let mut asked = sent(&mut link).pop().unwrap();

@@ -48,7 +48,7 @@ async fn closed_with(dir: &Path, sizes: &[usize]) {
 }
 
 fn all_entries(log: &Log) -> Vec<Entry> {
-    log.content().range(&..)
+    log.0.content.lock().range(&..)
 }
 
 /// Start offsets of the frames of a segment, then the end of the last frame without its padding.

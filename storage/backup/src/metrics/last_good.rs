@@ -52,7 +52,7 @@ impl BackupMetrics {
         let me = targets.cluster.standing().me;
         let is_own = |key: &Key| view.series.contains_key(key) && view.volume_owner(key.0) == Some(me);
         checked.retain(|key, _| is_own(key));
-        self.last_good().retain(|key, _| is_own(key));
+        self.last_good.lock().retain(|key, _| is_own(key));
         let mut due: BTreeMap<&BackupTargetName, Vec<(&Key, &Series)>> = BTreeMap::new();
         for (key, series) in view.series.iter() {
             let is_known = checked.get(key).is_some_and(|(seen, until)| seen == series && Instant::now() < *until);
@@ -67,7 +67,7 @@ impl BackupMetrics {
                 BTreeSet::new()
             });
             for (key, series) in all {
-                let found = if read.contains(&key.0) { self.last_good().get(key).copied() } else { None };
+                let found = if read.contains(&key.0) { self.last_good.lock().get(key).copied() } else { None };
                 let mut seen = series.clone();
                 let mut pause = if found.is_some() { RECHECK_INTERVAL } else { RETRY_INTERVAL };
                 if found.is_some() && found != series.contents {
@@ -90,7 +90,7 @@ impl BackupMetrics {
         for &(key, series) in all {
             match repository.last_good(series.id, &stored).await {
                 Ok((last_good, damaged)) => {
-                    self.last_good().insert(key.clone(), Contents { newest: series.newest, last_good, damaged });
+                    self.last_good.lock().insert(key.clone(), Contents { newest: series.newest, last_good, damaged });
                     read.insert(key.0);
                 }
                 Err(error) => tracing::debug!(series = %series.id, error = chain(&error), "cannot read a series"),
@@ -117,6 +117,6 @@ mod tests {
         let metrics = BackupMetrics::register(&prometheus::Registry::new()).unwrap();
         let all = [(&bad, &Series::new(bad.0)), (&good, &Series::new(good.0))];
         assert_eq!(metrics.read(&repository, &all).await.unwrap(), [good.0].into());
-        assert!(metrics.last_good().keys().eq([&good]));
+        assert!(metrics.last_good.lock().keys().eq([&good]));
     }
 }

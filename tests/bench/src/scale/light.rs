@@ -5,7 +5,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;
 use std::net::Ipv4Addr;
-use std::sync::{Arc, RwLock};
+use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context, Result};
@@ -33,6 +33,7 @@ use basalt_tests::testbed::Testbed;
 use basalt_tests::wait;
 use nix::sched::{CloneFlags, setns};
 use nix::sys::resource::{Resource, getrlimit, setrlimit};
+use parking_lot::RwLock;
 use serde_json::json;
 use tokio::net::TcpListener;
 use tokio::runtime::Runtime;
@@ -112,7 +113,7 @@ impl LightMembers {
         let replica = Arc::clone(&self.host.replica);
         let version = self.runtime.block_on(self.runtime.spawn(async move { replica.linearizable().await }))??.version;
         wait::until_true("the spare members have the log", limit, || {
-            Ok(self.host.followers.read().expect("no panic").iter().all(|member| member.received() >= version))
+            Ok(self.host.followers.read().iter().all(|member| member.received() >= version))
         })
     }
 }
@@ -137,7 +138,7 @@ impl Host {
         let identity = join::ask(&attempt, &ticket, ticket.name.clone(), announcement.clone()).await?;
         let me = identity.node_id;
         let member = self.start(&identity, internal).await?;
-        self.members.write().expect("no panic").insert(me, Arc::clone(&member));
+        self.members.write().insert(me, Arc::clone(&member));
 
         let secrets = member.view().secrets.clone();
         let certificate = basalt_api::serve::tls::public(&secrets.api_certificate, &secrets.api_key)?;
@@ -173,7 +174,7 @@ impl Host {
             None
         } else {
             let light = LightMember::new(identity, replica)?;
-            self.followers.write().expect("no panic").push(Arc::clone(&light));
+            self.followers.write().push(Arc::clone(&light));
             (member, raft) = (light.clone(), light.service());
             let following = Arc::clone(&light);
             let served = Arc::clone(&light);
@@ -205,7 +206,7 @@ impl Host {
             // Reading all instances after each commit would take the host's CPU time from the agents.
             let changed = view.instances.changed_since(&before.instances);
             let changed = changed.unwrap_or_else(|| view.instances.keys().copied().collect());
-            let members = self.members.read().expect("no panic");
+            let members = self.members.read();
             for instance in changed.iter().filter_map(|id| view.instances.get(id)).filter(|one| one.report.is_none()) {
                 if let Some((member, command)) = created(instance, &members)
                     && reported.insert(instance.id)

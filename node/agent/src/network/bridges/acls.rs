@@ -3,13 +3,14 @@
 //! One load applies a change to all interfaces of a bridge. A guest waits for it only if its own rules have changed.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use basalt_model::instance::Instance;
 use basalt_model::network::Network;
 use basalt_model::{NetworkName, NodeId, StateView};
 use basalt_net::{BridgeAcls, IfName};
 use basalt_runtime::chain;
+use parking_lot::Mutex;
 
 use super::{Networks, defined_bridges};
 use crate::Context;
@@ -20,7 +21,7 @@ use crate::network::filter::{self, Interface};
 pub(super) struct Acls {
     /// Locked from reading the state until the host matches it, so that the latest rules win.
     loading: tokio::sync::Mutex<()>,
-    applied: Mutex<BTreeMap<NetworkName, Arc<BridgeAcls>>>,
+    pub(super) applied: Mutex<BTreeMap<NetworkName, Arc<BridgeAcls>>>,
     cache: Mutex<Cache>,
 }
 
@@ -33,16 +34,8 @@ struct Cache {
 }
 
 impl Acls {
-    pub(super) fn applied(&self) -> MutexGuard<'_, BTreeMap<NetworkName, Arc<BridgeAcls>>> {
-        self.applied.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    fn cache(&self) -> MutexGuard<'_, Cache> {
-        self.cache.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     fn with_policies<T>(&self, view: &StateView, network: &Network, work: impl FnOnce(&mut Policies<'_>) -> T) -> T {
-        let mut cache = self.cache();
+        let mut cache = self.cache.lock();
         let before = std::mem::replace(&mut cache.view, view.clone());
         if before.acls != view.acls || before.address_sets != view.address_sets || before.networks != view.networks {
             cache.resolved.clear();
@@ -64,13 +57,13 @@ impl Acls {
     }
 
     fn are_applied(&self, network: &Network, wanted: &BridgeAcls) -> bool {
-        self.applied().get(&network.name).is_some_and(|applied| **applied == *wanted)
+        self.applied.lock().get(&network.name).is_some_and(|applied| **applied == *wanted)
     }
 
     /// Whether the applied ACL rules of these interfaces on a network are up to date.
     fn are_current_for(&self, view: &StateView, network: &Network, interfaces: &[Interface<'_>]) -> bool {
         let wanted = self.with_policies(view, network, |policies| policies.of_interfaces(interfaces));
-        let Some(applied) = self.applied().get(&network.name).cloned() else { return wanted.is_empty() };
+        let Some(applied) = self.applied.lock().get(&network.name).cloned() else { return wanted.is_empty() };
         applied.interfaces.iter().filter(|nic| interfaces.iter().any(|own| own.port == nic.port)).eq(&wanted)
     }
 }
@@ -126,15 +119,15 @@ impl Networks {
     async fn load_acls(&self, ctx: &Context, network: &Network) -> Result<(), String> {
         let view = ctx.cluster.view();
         let Some(network) = view.networks.get(&network.id()) else { return Ok(()) };
-        self.acls.cache().resolved.remove(&network.name);
+        self.acls.cache.lock().resolved.remove(&network.name);
         let wanted = self.acls.wanted(&view, network, &interfaces_here(&view, ctx.me))?;
         if let Err(error) = self.host.ensure_acls(&wanted).await {
             let why = chain(&error);
             tracing::warn!(network = %network.name, why, "cannot apply the ACLs of the network; trying again");
-            self.acls.applied().remove(&network.name);
+            self.acls.applied.lock().remove(&network.name);
             return Err(why);
         }
-        self.acls.applied().insert(network.name.clone(), Arc::new(wanted));
+        self.acls.applied.lock().insert(network.name.clone(), Arc::new(wanted));
         Ok(())
     }
 }

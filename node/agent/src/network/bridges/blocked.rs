@@ -14,7 +14,7 @@ impl Networks {
     pub async fn blocked(&self) -> Option<BTreeMap<NetworkName, String>> {
         // Bridges are known after the first pass.
         self.applied.networks(Version(1)).now_or_never()?;
-        let bridges: Vec<BridgeSpec> = self.applied_specs().values().map(|(spec, _)| spec.clone()).collect();
+        let bridges: Vec<BridgeSpec> = self.applied_specs.lock().values().map(|(spec, _)| spec.clone()).collect();
         if bridges.is_empty() {
             return Some(BTreeMap::new());
         }

@@ -10,8 +10,8 @@ mod policy;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, PoisonError};
 use std::time::{Duration, Instant};
 
 use basalt_model::instance::Instance;
@@ -57,7 +57,7 @@ pub(crate) struct Upkeep {
     /// Notified when the name servers differ from the policy.
     resolvers_outdated: Notify,
     is_firewall_watched: AtomicBool,
-    firewall_change: std::sync::Mutex<Option<ForeignChange>>,
+    firewall_change: parking_lot::Mutex<Option<ForeignChange>>,
 }
 
 impl Upkeep {
@@ -67,7 +67,7 @@ impl Upkeep {
             saving: Mutex::default(),
             resolvers_outdated: Notify::new(),
             is_firewall_watched: AtomicBool::new(false),
-            firewall_change: std::sync::Mutex::default(),
+            firewall_change: parking_lot::Mutex::default(),
         }
     }
 
@@ -78,7 +78,7 @@ impl Upkeep {
     }
 
     pub(crate) fn note_firewall_change(&self, change: ForeignChange) {
-        let mut known = self.firewall_change.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut known = self.firewall_change.lock();
         *known = (*known).max(Some(change));
     }
 
@@ -87,7 +87,7 @@ impl Upkeep {
         if !self.is_firewall_watched.load(Ordering::SeqCst) {
             self.note_firewall_change(ForeignChange::Possible);
         }
-        self.firewall_change.lock().unwrap_or_else(PoisonError::into_inner).take()
+        self.firewall_change.lock().take()
     }
 }
 

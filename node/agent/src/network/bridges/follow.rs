@@ -28,7 +28,7 @@ impl Networks {
         let _ = self.follow_targets(&view, ctx.me, &interfaces, &mut *self.forwards.lock().await).await;
         for network in defined_bridges(&view) {
             let Ok(wanted) = wanted(network, &view, ctx.me) else { continue };
-            let differs = self.applied_specs().get(&network.name).is_some_and(|(made, _)| *made != wanted);
+            let differs = self.applied_specs.lock().get(&network.name).is_some_and(|(made, _)| *made != wanted);
             if differs {
                 // A failure is logged, and the next pass tries again.
                 let _ = self.update(ctx, &view, network).await;
@@ -50,7 +50,8 @@ impl Networks {
         known.retain(|name, _| defined_bridges(&view).any(|network| network.name == *name && network.spans()));
         for network in defined_bridges(&view).filter(|network| network.spans()) {
             let made = self
-                .applied_specs()
+                .applied_specs
+                .lock()
                 .get(&network.name)
                 .filter(|(_, error)| error.is_none())
                 .map(|(spec, _)| spec.clone());

@@ -2,7 +2,6 @@
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
-use std::sync::PoisonError;
 
 use basalt_net::{HwAddr, IfName};
 
@@ -18,7 +17,7 @@ impl Networks {
     /// Announces each `current` address of a bridge that previously belonged to another interface.
     pub(super) async fn follow_owners(&self, bridge: &IfName, current: Owners) {
         let changed = {
-            let mut all = self.owners.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut all = self.owners.lock();
             record(all.entry(bridge.clone()).or_default(), current)
         };
         if !changed.is_empty()

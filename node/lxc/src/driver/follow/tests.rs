@@ -1,6 +1,6 @@
 //! Changes of a fake guest.
 
-use std::sync::Mutex;
+use parking_lot::Mutex;
 
 use super::*;
 use crate::config::PROXY;
@@ -31,13 +31,13 @@ impl Fake {
             Device::Rule(_) => panic!("there are none"),
         };
         let refuses = self.refuses.contains(&change.as_str());
-        self.log.lock().unwrap().push(change);
+        self.log.lock().push(change);
         if refuses { Err(io::Error::other("no")) } else { Ok(()) }
     }
 
     /// What has happened since the last call.
     fn log(&self) -> Vec<String> {
-        std::mem::take(&mut *self.log.lock().unwrap())
+        std::mem::take(&mut *self.log.lock())
     }
 }
 

@@ -4,11 +4,12 @@
 //! occupies its full size, even if it never used its memory or has returned it. The scheduler reserves that size, but a member
 //! can be overcommitted. A migration is refused there, rather than left to the OOM killer.
 
-use std::sync::{Arc, Mutex, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 
 use basalt_driver::Error;
 use basalt_model::InstanceId;
 use basalt_runtime::{fs, host_info};
+use parking_lot::Mutex;
 
 use crate::driver::QemuDriver;
 use crate::hardware::Devices;
@@ -42,7 +43,7 @@ impl Allocations {
     /// # Errors
     /// The host lacks the memory for this allocation in addition to the others.
     fn reserve(&self, wanted: Allocation, available: impl FnOnce() -> u64) -> Result<Arc<Allocation>, Error> {
-        let mut all = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut all = self.0.lock();
         all.retain(|allocation| allocation.strong_count() > 0);
         let reserved: u64 = all.iter().filter_map(Weak::upgrade).map(|allocation| allocation.remaining()).sum();
         let needed = wanted.remaining();

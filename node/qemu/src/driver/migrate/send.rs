@@ -1,7 +1,7 @@
 //! The source's side of a live migration.
 
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use async_trait::async_trait;
@@ -9,6 +9,7 @@ use basalt_driver::host::step;
 use basalt_driver::{ByteStream, Error, Lines, Sending};
 use basalt_model::InstanceId;
 use basalt_runtime::{Task, fs, spawn};
+use parking_lot::Mutex;
 use serde_json::json;
 use tokio::io::AsyncWriteExt;
 use tokio::net::UnixListener;
@@ -260,7 +261,7 @@ impl Sending for Outgoing {
 
     async fn begin_memory(&self) -> Result<(), Error> {
         let directory = self.host.directory(self.id);
-        let memory = self.memory.lock().unwrap_or_else(PoisonError::into_inner).take();
+        let memory = self.memory.lock().take();
         let memory = memory.ok_or_else(|| Error::Unsupported("its memory is already being sent".into()))?;
         let pause = self.chosen.unwrap_or(INITIAL_DOWNTIME_MS).min(INITIAL_DOWNTIME_MS);
         let begun = async { begin(&mut self.qmp().await?, directory.path(), true, pause, memory).await };

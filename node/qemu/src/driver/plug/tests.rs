@@ -1,10 +1,9 @@
 //! Changes of devices in a fake QEMU.
 
-use std::sync::Mutex;
-
 use basalt_driver::Medium;
 use basalt_model::device::{DiskBus, DiskIo, DiskLimits};
 use basalt_runtime::{Answer, ScriptedRunner};
+use parking_lot::Mutex;
 use serde_json::Value;
 use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
 use tokio::net::UnixListener;
@@ -78,7 +77,7 @@ async fn serve(listener: UnixListener, fake: &Mutex<Fake>) {
     stream.write_all(b"{\"QMP\": {}}\r\n").await.unwrap();
     let mut line = String::new();
     while stream.read_line(&mut line).await.unwrap() > 0 {
-        let answer = fake.lock().unwrap().answer(&serde_json::from_str(&line).unwrap());
+        let answer = fake.lock().answer(&serde_json::from_str(&line).unwrap());
         stream.write_all(format!("{answer}\r\n").as_bytes()).await.unwrap();
         line.clear();
     }
@@ -196,14 +195,14 @@ async fn devices_come_and_go() {
     bed.change(&fake, devices.clone(), &[&more]).await.unwrap();
     let listed = bed.listed();
     assert_eq!(names_of(&listed), set(&["dev-incus_data", "dev-incus_root", "dev-nic4", "dev-nic5"]));
-    assert_eq!(fake.lock().unwrap().devices, names_of(&listed));
+    assert_eq!(fake.lock().devices, names_of(&listed));
     let made = "ip tuntap add dev no-eth1 mode tap user 77";
     assert!(bed.runner.argvs().iter().any(|argv| argv.join(" ") == made), "{:?}", bed.runner.argvs());
 
     let devices = Devices { plugged: listed, ..devices };
     bed.change(&fake, devices, &[&start]).await.unwrap();
     assert_eq!(names_of(&bed.listed()), set(&["dev-incus_root", "dev-nic4"]));
-    let fake = fake.lock().unwrap();
+    let fake = fake.lock();
     assert_eq!(fake.devices, names_of(&bed.listed()));
     assert_eq!(fake.backends, set(&["incus_root", "nic4"]));
 }
@@ -222,11 +221,11 @@ async fn a_refused_device_costs_the_guest_nothing() {
         ("\"read-only\":true", [root.clone(), locked, eth0]),
         ("00:16:3e:00:00:09", [root.clone(), data.clone(), other.clone()]),
     ] {
-        *fake.lock().unwrap() = Fake { refuses: Some(refused), ..Fake::with(&devices).into_inner().unwrap() };
+        *fake.lock() = Fake { refuses: Some(refused), ..Fake::with(&devices).into_inner() };
         let error = bed.change(&fake, devices.clone(), &[&wanted, &wanted]).await.unwrap_err();
         assert!(error.contains("no room for it; until its next start"), "{error}");
         let listed = bed.listed();
-        let fake = fake.lock().unwrap();
+        let fake = fake.lock();
         assert!(devices.plugged.iter().all(|attached| listed.contains(attached)), "{listed:?}");
         assert_eq!((&fake.devices, listed.len()), (&names_of(&devices.plugged), 3));
         assert_eq!(fake.backends, set(&["incus_data", "incus_root", "nic4"]));
@@ -235,7 +234,7 @@ async fn a_refused_device_costs_the_guest_nothing() {
     }
 
     // Nor does it keep the others back.
-    fake.lock().unwrap().refuses = Some("incus_more");
+    fake.lock().refuses = Some("incus_more");
     let wanted = [root, bed.drive("more", "c"), data, other.clone()];
     let error = bed.change(&fake, devices, &[&wanted]).await.unwrap_err();
     assert_eq!(error, "device more: QEMU refused blockdev-add: no room for it");
@@ -265,7 +264,7 @@ async fn each_device_changes_by_itself() {
     let root = bed.drive("root", "a");
     let devices = Devices::at_start(vec![root.clone(), bed.drive("data", "b"), eth0, eth1, eth2]);
     let fake = Fake::with(&devices);
-    fake.lock().unwrap().keeps = Some("dev-nic4");
+    fake.lock().keeps = Some("dev-nic4");
     let Device::Interface(unbridged) = interface("eth3", "00:16:3e:00:00:04") else { panic!("it is one") };
     let bridged = Device::Interface(Interface { bridge: Some("no-such-bridge".into()), ..unbridged });
     let wanted = [root, bridged, bed.drive("more", "c"), bed.drive("other", "b")];
@@ -277,7 +276,7 @@ async fn each_device_changes_by_itself() {
     ];
     assert_eq!(error, reasons.join("; "));
     let left = set(&["dev-incus_data", "dev-incus_more", "dev-incus_root", "dev-nic4", "dev-nic6"]);
-    assert_eq!((&fake.lock().unwrap().devices, names_of(&bed.listed())), (&left, left.clone()));
+    assert_eq!((&fake.lock().devices, names_of(&bed.listed())), (&left, left.clone()));
 }
 
 #[tokio::test]
@@ -286,11 +285,11 @@ async fn what_cannot_be_cleared_away_costs_no_other_device() {
     let [root, eth0] = [bed.drive("root", "a"), interface("eth0", "00:16:3e:00:00:01")];
     let devices = Devices::at_start(vec![root.clone(), eth0.clone()]);
     let fake = Fake::with(&devices);
-    fake.lock().unwrap().devices.remove("dev-nic4");
-    fake.lock().unwrap().keeps = Some("dev-nic4");
+    fake.lock().devices.remove("dev-nic4");
+    fake.lock().keeps = Some("dev-nic4");
     let error = bed.change(&fake, devices, &[&[root, eth0, bed.drive("more", "c")]]).await.unwrap_err();
     assert!(error.starts_with("device eth0: QEMU refused device_del"), "{error}");
-    assert_eq!(fake.lock().unwrap().devices, set(&["dev-incus_more", "dev-incus_root"]));
+    assert_eq!(fake.lock().devices, set(&["dev-incus_more", "dev-incus_root"]));
     assert!(names_of(&bed.listed()).contains("dev-nic4"), "the next change begins with it");
 }
 
@@ -300,7 +299,7 @@ async fn a_disk_gets_another_name() {
     let devices = Devices::at_start(vec![bed.drive("root", "a"), bed.drive("data", "b")]);
     let fake = Fake::with(&devices);
     bed.change(&fake, devices, &[&[bed.drive("root", "a"), bed.drive("more", "b")]]).await.unwrap();
-    let fake = fake.lock().unwrap();
+    let fake = fake.lock();
     let changes = fake.commands.iter().filter(|command| command.starts_with("device_"));
     assert_eq!(changes.collect::<Vec<_>>(), ["device_del", "device_add"], "QEMU opens a disk only once");
     assert_eq!(bed.listed().last().unwrap().device.name(), "more");
@@ -313,12 +312,12 @@ async fn an_interrupted_change_is_completed() {
     let devices = Devices::at_start(start.to_vec());
     let fake = Fake::with(&devices);
     for lost in ["dev-incus_data", "dev-nic4"] {
-        fake.lock().unwrap().devices.remove(lost);
+        fake.lock().devices.remove(lost);
     }
     // The disk is no longer wanted, and the interface is.
     bed.change(&fake, devices, &[&[start[0].clone(), start[2].clone()]]).await.unwrap();
     assert_eq!(names_of(&bed.listed()), set(&["dev-incus_root", "dev-nic4"]));
-    let fake = fake.lock().unwrap();
+    let fake = fake.lock();
     assert_eq!(fake.devices, names_of(&bed.listed()));
     assert_eq!(fake.backends, set(&["incus_root", "nic4"]));
 }
@@ -331,7 +330,7 @@ async fn a_guest_learns_once_that_its_disk_has_grown() {
     let fake = Fake::with(&devices);
     let grown = [Device::Drive(Drive { size: 2 << 20, ..root })];
     bed.change(&fake, devices, &[&grown, &grown]).await.unwrap();
-    let fake = fake.lock().unwrap();
+    let fake = fake.lock();
     assert_eq!(fake.commands.iter().filter(|command| *command == "block_resize").count(), 1);
     assert_eq!(bed.listed()[0].device, grown[0]);
 }
@@ -347,7 +346,7 @@ async fn a_disk_that_stays_gets_new_limits() {
     let limits = DiskLimits { reads: Some(500), ..DiskLimits::default() };
     let slow = [root, data].map(|drive| Device::Drive(Drive { limits, ..drive }));
     bed.change(&fake, devices, &[&slow, &slow]).await.unwrap();
-    let fake = fake.lock().unwrap();
+    let fake = fake.lock();
     let limited = fake.commands.iter().filter(|command| *command == "block_set_io_throttle").count();
     assert_eq!(limited, 2, "each disk once");
     assert_eq!(bed.listed().iter().map(|attached| attached.device.clone()).collect::<Vec<_>>(), slow);
@@ -365,8 +364,8 @@ async fn a_disk_on_usb_has_an_adapter_of_its_own() {
     let limits = DiskLimits { reads: Some(500), ..DiskLimits::default() };
     let usb = Device::Drive(Drive { io, limits, ..data.clone() });
     bed.change(&fake, devices.clone(), &[&[root.clone(), usb.clone()]]).await.unwrap();
-    assert_eq!(fake.lock().unwrap().devices, set(&["dev-incus_data", "dev-incus_root", "usb-incus_data"]));
-    assert!(fake.lock().unwrap().commands.contains(&"qom-set".to_owned()), "the guest sees it");
+    assert_eq!(fake.lock().devices, set(&["dev-incus_data", "dev-incus_root", "usb-incus_data"]));
+    assert!(fake.lock().commands.contains(&"qom-set".to_owned()), "the guest sees it");
     let devices = Devices { plugged: bed.listed(), ..devices };
 
     // Another connection waits, as the guest would lose the disk for it.
@@ -374,7 +373,7 @@ async fn a_disk_on_usb_has_an_adapter_of_its_own() {
     assert_eq!(waits, "device data: io.bus and io.cache change at its next start");
     assert_eq!(bed.listed()[1].device.name(), "data");
     bed.change(&fake, devices, &[&[root]]).await.unwrap();
-    assert_eq!(fake.lock().unwrap().devices, set(&["dev-incus_root"]));
+    assert_eq!(fake.lock().devices, set(&["dev-incus_root"]));
 }
 
 #[tokio::test]
@@ -386,11 +385,11 @@ async fn limits_are_written_down_once_they_hold() {
     let fake = Fake::with(&devices);
     let limits = DiskLimits { reads: Some(500), ..DiskLimits::default() };
     let wanted = [root, Device::Drive(Drive { limits, ..data.clone() })];
-    fake.lock().unwrap().refuses = Some("\"iops_rd\":500");
+    fake.lock().refuses = Some("\"iops_rd\":500");
     let error = bed.change(&fake, devices.clone(), &[&wanted]).await.unwrap_err();
     assert_eq!(error, "device data: QEMU refused block_set_io_throttle: no room for it");
     assert_eq!(bed.listed()[1].device, Device::Drive(data), "the guest has the disk");
-    fake.lock().unwrap().refuses = None;
+    fake.lock().refuses = None;
     bed.change(&fake, Devices { plugged: bed.listed(), ..devices }, &[&wanted]).await.unwrap();
     assert_eq!(bed.listed()[1].device, wanted[1]);
 }

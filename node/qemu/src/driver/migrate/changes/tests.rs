@@ -2,10 +2,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;
-use std::sync::Mutex;
 use std::time::Duration;
 
 use basalt_model::device::{DiskIo, DiskLimits};
+use parking_lot::Mutex;
 use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
 use tokio::net::UnixListener;
 
@@ -127,7 +127,7 @@ async fn serve(listener: &UnixListener, fake: &Mutex<Fake>) -> Infallible {
         let mut line = String::new();
         while stream.read_line(&mut line).await.is_ok_and(|length| length > 0) {
             let Ok(message) = serde_json::from_str(&line) else { break };
-            let answer = fake.lock().unwrap().answer(&message);
+            let answer = fake.lock().answer(&message);
             let _ = stream.write_all(format!("{answer}\r\n").as_bytes()).await;
             line.clear();
         }
@@ -155,11 +155,11 @@ async fn what_is_written_during_a_copy_is_in_the_next_one() {
     let work = async {
         changes.copy(Some(7)).await.unwrap().unwrap();
         {
-            let fake = fake.lock().unwrap();
+            let fake = fake.lock();
             assert_eq!((&fake.copied, &fake.changed, fake.speed), (&blocks(&[1, 2]), &blocks(&[2, 3]), Some(7)));
         }
         changes.copy(None).await.unwrap().unwrap();
-        let fake = fake.lock().unwrap();
+        let fake = fake.lock();
         assert_eq!((&fake.copied, &fake.changed, fake.speed), (&blocks(&[1, 2, 3]), &blocks(&[]), None));
     };
     served(&changes.socket, &fake, work).await;
@@ -173,16 +173,16 @@ async fn a_copy_that_fails_or_is_given_up_loses_nothing() {
     let work = async {
         assert_eq!(changes.copy(None).await.unwrap(), Err("no route".to_owned()));
         {
-            let mut fake = fake.lock().unwrap();
+            let mut fake = fake.lock();
             (fake.fails, fake.hangs) = (None, true);
             fake.changed.insert(2);
         }
         // Wherever it is by then.
         assert!(tokio::time::timeout(Duration::from_millis(100), changes.copy(Some(7))).await.is_err());
-        fake.lock().unwrap().changed.insert(3);
+        fake.lock().changed.insert(3);
         let last = tokio::time::timeout(Duration::from_secs(20), changes.copy(None)).await;
         last.expect("it is as fast as it can").unwrap().unwrap();
-        let fake = fake.lock().unwrap();
+        let fake = fake.lock();
         assert_eq!((&fake.copied, &fake.changed, fake.job), (&blocks(&[1, 2, 3]), &blocks(&[]), None));
     };
     served(&changes.socket, &fake, work).await;
@@ -206,7 +206,7 @@ async fn nothing_of_a_move_stays_in_qemu() {
         // The second time, an agent was killed in between.
         for _ in 0..2 {
             changes.connect(Path::new("/disk.sock"), &disk, &Source::File(file.try_clone().unwrap())).await.unwrap();
-            let mut fake = fake.lock().unwrap();
+            let mut fake = fake.lock();
             assert_eq!(fake.nodes.keys().collect::<Vec<_>>(), [TARGET_ROOT_NODE, SECOND_ROOT_NODE]);
             // QEMU has locked the disk for the VM, which is the only one that writes to it.
             let node = &fake.nodes[SECOND_ROOT_NODE];
@@ -214,7 +214,7 @@ async fn nothing_of_a_move_stays_in_qemu() {
             (fake.job, fake.hangs) = (Some("running"), true);
         }
         changes.forget(&mut changes.qmp().await.unwrap()).await.unwrap();
-        let fake = fake.lock().unwrap();
+        let fake = fake.lock();
         assert_eq!((fake.nodes.len(), fake.job), (0, None));
     };
     served(&changes.socket, &fake, work).await;
