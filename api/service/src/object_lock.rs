@@ -1,10 +1,8 @@
 //! Locks that serialize changes to the same object on one member.
 
-use std::collections::BTreeMap;
-use std::sync::Arc;
 use std::time::Duration;
 
-use parking_lot::Mutex;
+use basalt_runtime::KeyedLocks;
 use tokio::sync::OwnedMutexGuard;
 
 use crate::error::Error;
@@ -14,7 +12,7 @@ const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Locks of objects that are being changed on this member, by name.
 #[derive(Debug, Default)]
-pub struct Locks(Mutex<BTreeMap<String, Arc<tokio::sync::Mutex<()>>>>);
+pub struct Locks(KeyedLocks<String>);
 
 impl Locks {
     /// Waits until no other request is changing `what`. Do not hold the lock while calling a member that may need it.
@@ -22,12 +20,7 @@ impl Locks {
     /// # Errors
     /// Other changes take too long.
     pub async fn take(&self, what: String) -> Result<OwnedMutexGuard<()>, Error> {
-        let lock = {
-            let mut all = self.0.lock();
-            all.retain(|_, lock| Arc::strong_count(lock) > 1);
-            all.entry(what).or_default().clone()
-        };
         let late = |_| Error::Unavailable("timed out waiting for other changes: try again".into());
-        tokio::time::timeout(TIMEOUT, lock.lock_owned()).await.map_err(late)
+        tokio::time::timeout(TIMEOUT, self.0.lock(what)).await.map_err(late)
     }
 }

@@ -18,7 +18,6 @@ pub mod record;
 pub mod sockets;
 pub mod watch;
 
-use std::collections::BTreeSet;
 use std::io;
 use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
@@ -26,9 +25,7 @@ use std::time::Duration;
 
 use basalt_model::InstanceId;
 use basalt_model::instance::StopMode;
-use basalt_runtime::{block_in_place, fs};
-use parking_lot::Mutex;
-use tokio::sync::Notify;
+use basalt_runtime::{KeyedLocks, block_in_place, fs};
 
 use crate::{Error, GuestStatus};
 use record::{Directory, Stamp};
@@ -138,51 +135,7 @@ where
 }
 
 /// Per-instance locks. Listing must neither wait for nor clean up after an instance that an operation is working on.
-#[derive(Debug, Default)]
-pub struct InstanceLocks {
-    ids: Mutex<BTreeSet<InstanceId>>,
-    released: Notify,
-}
-
-impl InstanceLocks {
-    /// Locks the instance until the guard is dropped; waits for the current holder.
-    pub async fn lock(&self, id: InstanceId) -> InstanceLock<'_> {
-        loop {
-            // Registered before the attempt, so that no release in between is missed.
-            let released = self.released.notified();
-            match self.try_lock(id) {
-                Some(lock) => return lock,
-                None => released.await,
-            }
-        }
-    }
-
-    /// Like [`Self::lock`], but returns `None` if the instance is locked.
-    pub fn try_lock(&self, id: InstanceId) -> Option<InstanceLock<'_>> {
-        let idle = self.ids.lock().insert(id);
-        // Created only on success: its drop would release the other holder's lock.
-        idle.then(|| InstanceLock { locks: self, id })
-    }
-
-    /// Whether an operation holds the lock.
-    pub fn is_locked(&self, id: InstanceId) -> bool {
-        self.ids.lock().contains(&id)
-    }
-}
-
-/// A locked instance; dropping this releases the lock.
-#[derive(Debug)]
-pub struct InstanceLock<'a> {
-    locks: &'a InstanceLocks,
-    id: InstanceId,
-}
-
-impl Drop for InstanceLock<'_> {
-    fn drop(&mut self) {
-        self.locks.ids.lock().remove(&self.id);
-        self.locks.released.notify_waiters();
-    }
-}
+pub type InstanceLocks = KeyedLocks<InstanceId>;
 
 /// Maps an I/O error of one step to [`Error::Step`].
 pub fn step(id: InstanceId, doing: &'static str) -> impl FnOnce(io::Error) -> Error {
@@ -196,18 +149,6 @@ mod tests {
     #[test]
     fn the_host_has_memory() {
         assert!(memory() > 1 << 20);
-    }
-
-    #[tokio::test]
-    async fn an_instance_has_one_lock_holder() {
-        let locks = InstanceLocks::default();
-        let id = "11111111-1111-4111-8111-111111111111".parse().unwrap();
-        let first = locks.lock(id).await;
-        assert!(locks.is_locked(id) && locks.try_lock(id).is_none());
-        let (second, ()) = tokio::join!(locks.lock(id), async { drop(first) });
-        assert!(locks.is_locked(id));
-        drop(second);
-        assert!(!locks.is_locked(id) && locks.try_lock(id).is_some());
     }
 
     #[test]

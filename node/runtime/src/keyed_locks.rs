@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};
 
 use parking_lot::Mutex;
+use tokio::sync::OwnedMutexGuard;
 
 /// Locks of type `L`, by default tokio's mutex.
 #[derive(Debug)]
@@ -26,5 +27,40 @@ impl<K: Ord, L: Default> KeyedLocks<K, L> {
         let lock = Arc::default();
         all.insert(key, Arc::downgrade(&lock));
         lock
+    }
+}
+
+impl<K: Ord> KeyedLocks<K> {
+    /// Locks a key until the guard is dropped; waits for the current holder.
+    pub async fn lock(&self, key: K) -> OwnedMutexGuard<()> {
+        self.of(key).lock_owned().await
+    }
+
+    /// Like [`Self::lock`], but returns `None` if the key is locked.
+    pub fn try_lock(&self, key: K) -> Option<OwnedMutexGuard<()>> {
+        self.of(key).try_lock_owned().ok()
+    }
+
+    /// Whether the lock of a key is held or being acquired.
+    pub fn is_locked(&self, key: K) -> bool {
+        // A probe with `try_lock` would make a concurrent `try_lock` fail.
+        self.0.lock().get(&key).is_some_and(|lock| lock.strong_count() > 0)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn a_key_has_one_lock_holder() {
+        let locks = KeyedLocks::<&str>::default();
+        let first = locks.lock("web").await;
+        assert!(locks.is_locked("web") && locks.try_lock("web").is_none());
+        assert!(!locks.is_locked("mail") && locks.try_lock("mail").is_some());
+        let (second, ()) = tokio::join!(locks.lock("web"), async { drop(first) });
+        assert!(locks.is_locked("web"));
+        drop(second);
+        assert!(!locks.is_locked("web") && locks.try_lock("web").is_some());
     }
 }

@@ -43,7 +43,7 @@ impl Pools {
     }
 
     async fn exclusive(&self, name: &PoolName) -> Result<OwnedMutexGuard<()>, Error> {
-        timeout(TIMEOUT, self.pool_lock(name).lock_owned())
+        timeout(TIMEOUT, self.pool_locks.lock(name.clone()))
             .await
             .map_err(|_| Error::Busy { what: format!("pool {name}"), why: "it is being opened or checked".to_owned() })
     }

@@ -32,7 +32,7 @@ use basalt_model::command::PoolCommand;
 use basalt_model::instance::Instance;
 use basalt_model::pool::{Pool, PoolStatus};
 use basalt_model::{Cluster, ClusterState, Command, NodeId, PoolName, StateView, VolumeId, keys};
-use basalt_runtime::CommandRunner;
+use basalt_runtime::{CommandRunner, KeyedLocks};
 use basalt_step::user_error::plain;
 use basalt_storage::{ErrorKind, StorageHost, Store};
 use parking_lot::Mutex;
@@ -72,7 +72,7 @@ pub struct Pools {
     slots: Mutex<BTreeMap<PoolName, Slot>>,
     shared: Arc<SharedPools>,
     locks: Locks,
-    pool_locks: Mutex<BTreeMap<PoolName, Arc<tokio::sync::Mutex<()>>>>,
+    pool_locks: KeyedLocks<PoolName>,
     /// Space of each pool when it was last checked.
     space: Mutex<BTreeMap<String, (u64, u64)>>,
     /// Pools whose status this host has reported since their last reconciliation began.
@@ -93,7 +93,7 @@ impl Pools {
             slots: Mutex::default(),
             shared: Arc::default(),
             locks: Locks::default(),
-            pool_locks: Mutex::default(),
+            pool_locks: KeyedLocks::default(),
             space: Mutex::default(),
             reported: Mutex::default(),
             transfers: Transfers::default(),
@@ -206,12 +206,7 @@ impl Pools {
 
     /// Locks the pool for one pass of `Pools::reconcile`; `None` while another task holds the lock.
     pub fn try_lock_pool(&self, name: &PoolName) -> Option<OwnedMutexGuard<()>> {
-        self.pool_lock(name).try_lock_owned().ok()
-    }
-
-    fn pool_lock(&self, name: &PoolName) -> Arc<tokio::sync::Mutex<()>> {
-        let mut pool_locks = self.pool_locks.lock();
-        Arc::clone(pool_locks.entry(name.clone()).or_default())
+        self.pool_locks.try_lock(name.clone())
     }
 
     /// Opens a defined pool, closes and removes one that is no longer defined, and reports any change.

@@ -11,19 +11,18 @@
 //! meanwhile. A caller that needs the whole volume waits until the export has ended; the exporter
 //! [watches](VolumeLock::recalled) for such callers.
 
-use std::collections::BTreeMap;
 use std::fmt::Debug;
 use std::future::poll_fn;
 use std::pin::pin;
-use std::sync::{Arc, Weak};
+use std::sync::Arc;
 
 use basalt_model::VolumeId;
-use parking_lot::Mutex;
+use basalt_runtime::KeyedLocks;
 use tokio::sync::{Notify, RwLock};
 
 /// The volume locks that are currently in use.
 #[derive(Debug, Default)]
-pub(super) struct Locks(Mutex<BTreeMap<VolumeId, Weak<Shared>>>);
+pub(super) struct Locks(KeyedLocks<VolumeId, Shared>);
 
 #[derive(Debug, Default)]
 struct Shared {
@@ -36,14 +35,7 @@ struct Shared {
 
 impl Locks {
     pub(super) fn of(&self, id: VolumeId) -> VolumeLock {
-        let mut locks = self.0.lock();
-        if let Some(shared) = locks.get(&id).and_then(Weak::upgrade) {
-            return VolumeLock(shared);
-        }
-        locks.retain(|_, shared| shared.strong_count() > 0);
-        let shared = Arc::default();
-        locks.insert(id, Arc::downgrade(&shared));
-        VolumeLock(shared)
+        VolumeLock(self.0.of(id))
     }
 }
 

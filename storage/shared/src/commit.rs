@@ -28,7 +28,7 @@ pub(crate) struct Volume<'a> {
 
 impl SharedPool {
     pub(crate) async fn lock(&self, id: VolumeId) -> Volume<'_> {
-        Volume { pool: self, id, guard: Arc::new(self.locks.of(id).lock_owned().await) }
+        Volume { pool: self, id, guard: Arc::new(self.locks.lock(id).await) }
     }
 
     pub(crate) fn register(&self, id: VolumeId) -> Register<'_> {
