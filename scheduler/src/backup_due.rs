@@ -4,11 +4,9 @@ use std::collections::BTreeMap;
 
 use basalt_model::backup_target::{BackupTarget, Series};
 use basalt_model::keys::instance::BACKUPS_SCHEDULE;
-use basalt_model::schedule::Schedule;
 use basalt_model::{BackupTargetName, Timestamp};
 
-use crate::calendar;
-use crate::snapshot_schedule::MINUTE;
+use crate::calendar::{self, MINUTE};
 
 /// Minutes that a backup may take to begin.
 const GRACE_MINUTES: u64 = 60;
@@ -40,20 +38,13 @@ impl DueTimes {
         if series.is_some_and(|series| series.current.is_some()) {
             return false;
         }
-        let now = self.now;
+        let last_minute = (self.now.0 / MINUTE).saturating_sub(GRACE_MINUTES);
         let key = (target.name.clone(), own_schedule.map(str::to_owned));
         let due = self.known.entry(key).or_insert_with(|| {
             let schedule = BACKUPS_SCHEDULE.read(own_schedule).unwrap_or_else(|| target.schedule());
-            last_due(&schedule, now)
+            calendar::last_due(&schedule, last_minute.saturating_sub(MONTH)..=last_minute)
         });
         let since = series.and_then(|series| series.last.as_ref()).map_or(created_at, |run| run.at);
         due.is_some_and(|due| due > since)
     }
-}
-
-/// Returns the last time of a schedule at which a backup should have begun by now.
-fn last_due(schedule: &Schedule, now: Timestamp) -> Option<Timestamp> {
-    let last = (now.0 / MINUTE).saturating_sub(GRACE_MINUTES);
-    let mut times = (last.saturating_sub(MONTH)..=last).rev().map(|minute| Timestamp(minute * MINUTE));
-    times.find(|at| schedule.names(calendar::minute(*at)))
 }

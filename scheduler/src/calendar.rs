@@ -1,9 +1,19 @@
 //! Calendar arithmetic in UTC, for schedules and expiry.
 
+use std::ops::RangeInclusive;
+
 use basalt_model::Timestamp;
 use basalt_model::keys::parse::Span;
-use basalt_model::schedule::Minute;
+use basalt_model::schedule::{Minute, Schedule};
 use time::OffsetDateTime;
+
+/// One minute in microseconds, the clock's unit.
+pub const MINUTE: u64 = 60_000_000;
+
+/// Returns the last time at which a schedule was due within `minutes`, which count from the Unix epoch.
+pub fn last_due(schedule: &Schedule, minutes: RangeInclusive<u64>) -> Option<Timestamp> {
+    minutes.rev().map(|number| Timestamp(number * MINUTE)).find(|at| schedule.names(minute(*at)))
+}
 
 /// Adds a calendar span to `at`. Days past the end of a month run over into the next one, as in Go.
 pub fn after(at: Timestamp, span: &Span) -> Timestamp {
@@ -27,7 +37,7 @@ pub fn after(at: Timestamp, span: &Span) -> Timestamp {
 }
 
 /// Returns the calendar minute, in UTC.
-pub fn minute(at: Timestamp) -> Minute {
+fn minute(at: Timestamp) -> Minute {
     let time = OffsetDateTime::from_unix_timestamp_nanos(i128::from(at.0) * 1000).unwrap_or(OffsetDateTime::UNIX_EPOCH);
     Minute {
         minute: time.minute(),
@@ -40,7 +50,6 @@ pub fn minute(at: Timestamp) -> Minute {
 
 #[cfg(test)]
 mod tests {
-
     use time::format_description::well_known::Rfc3339;
 
     use super::*;
@@ -54,6 +63,14 @@ mod tests {
     fn minutes_of_the_calendar() {
         let found = minute(at("2024-02-25T23:59:59.9Z"));
         assert_eq!(found, Minute { minute: 59, hour: 23, day: 25, month: 2, weekday: 0 });
+    }
+
+    #[test]
+    fn the_last_due_time_is_within_the_minutes() {
+        let hourly = Schedule::parse("0 * * * *").unwrap();
+        for (minutes, expected) in [(0..=150, Some(120)), (60..=60, Some(60)), (61..=119, None)] {
+            assert_eq!(last_due(&hourly, minutes), expected.map(|number| Timestamp(number * MINUTE)));
+        }
     }
 
     #[test]

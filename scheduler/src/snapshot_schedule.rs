@@ -11,14 +11,15 @@ use basalt_model::volume::Volume;
 use basalt_model::{ClusterState, Command, ProjectName, SnapshotId, StateView, Timestamp, VolumeId, restriction};
 use sha2::{Digest, Sha256};
 
-use crate::{calendar, snapshot_name};
-
-/// One minute in microseconds, the clock's unit.
-pub const MINUTE: u64 = 60_000_000;
+use crate::calendar::{self, MINUTE};
+use crate::snapshot_name;
 
 /// Returns the snapshots to take in the minute that begins at `at`, each with its volume.
 pub fn due(view: &StateView, at: Timestamp, postponed: &BTreeSet<VolumeId>) -> Vec<(VolumeId, Command)> {
-    let is_due = |id: VolumeId, schedule: &Schedule| postponed.contains(&id) || schedule.names(calendar::minute(at));
+    let minute = at.0 / MINUTE;
+    let is_due = |id: VolumeId, schedule: &Schedule| {
+        postponed.contains(&id) || calendar::last_due(schedule, minute..=minute).is_some()
+    };
     let due = view.ready_volumes().filter(|volume| {
         schedule(*volume).is_some_and(|schedule| is_due(volume.id, &schedule))
             && is_active(*volume)

@@ -25,8 +25,8 @@ use basalt_model::{
     restriction,
 };
 use basalt_runtime::clock::Clock;
-use basalt_scheduler::calendar;
-use basalt_scheduler::snapshot_schedule::{MINUTE, id};
+use basalt_scheduler::calendar::{self, MINUTE};
+use basalt_scheduler::snapshot_schedule::id;
 use tokio::sync::watch;
 
 use crate::network::Findings;
@@ -200,11 +200,10 @@ fn request(
     let last = series.and_then(|series| series.last.as_ref());
     let is_retry_due = last.is_some_and(|last| last.failed.is_some() && last.at.plus_secs(RETRY_DELAY_SECS) <= at);
     let schedule = schedule.unwrap_or_else(|| target.schedule());
-    let is_scheduled = |minute: u64| schedule.names(calendar::minute(Timestamp(minute * MINUTE)));
     let created_at = view.volume(key.0)?.created_at();
     // A volume has missed no backup that was due before it existed.
     let since = first.max(last.map_or(created_at.0 / MINUTE, |last| last.at.0 / MINUTE + 1));
-    let is_due = is_retry_due || (since..=now).rev().any(is_scheduled);
+    let is_due = is_retry_due || calendar::last_due(&schedule, since..=now).is_some();
     let (volume, backup_target) = key.clone();
     let id = id(format!("{volume}/{backup_target}"), at);
     is_due.then_some((key, BackupTargetCommand::Begin { backup_target, volume, id, at }))

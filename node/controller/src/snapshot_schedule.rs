@@ -12,7 +12,8 @@ use std::time::Duration;
 use async_trait::async_trait;
 use basalt_model::{Cluster, ProposeError, Rejected, StateView, Timestamp, VolumeId};
 use basalt_runtime::clock::Clock;
-use basalt_scheduler::snapshot_schedule::{MINUTE, due};
+use basalt_scheduler::calendar::MINUTE;
+use basalt_scheduler::snapshot_schedule::due;
 
 use crate::{Controller, Wake};
 

@@ -4,7 +4,7 @@ use basalt_model::command::BackupTargetCommand;
 use basalt_model::{BackupTargetName, Command, InstanceId, SnapshotId, StateView, Timestamp, VolumeId};
 use basalt_port::backup_targets::{Stored, StoredSeries};
 use basalt_port::clock;
-use basalt_scheduler::snapshot_schedule::MINUTE;
+use basalt_scheduler::calendar::MINUTE;
 use basalt_types::backup_file::Index;
 use basalt_types::backup_target as wire;
 use serde_json::Map;

@@ -12,8 +12,7 @@ use basalt_model::keys::backup_target::VERIFY_SCHEDULE;
 use basalt_model::member::Duty;
 use basalt_model::{ClusterState, NodeId, Timestamp, VolumeId};
 use basalt_port::clock;
-use basalt_scheduler::calendar;
-use basalt_scheduler::snapshot_schedule::MINUTE;
+use basalt_scheduler::calendar::{self, MINUTE};
 
 use super::verify::{self, Choice};
 use crate::call::{Call, Parameters};
@@ -60,8 +59,11 @@ fn due(state: &ClusterState, me: NodeId, now: Timestamp) -> Vec<(BackupTarget, V
     if state.members.get(&me).is_none_or(|member| member.duty != Duty::Active) {
         return due;
     }
+    let minute = now.0 / MINUTE;
+    let first_minute = minute.saturating_sub(LOOK_BACK_MINUTES);
     for target in state.backup_targets.values() {
-        let Some(scheduled) = last_scheduled(target, now) else { continue };
+        let Some(schedule) = VERIFY_SCHEDULE.of(&target.config) else { continue };
+        let Some(scheduled) = calendar::last_due(&schedule, first_minute..=minute) else { continue };
         let own = state.backup_sources(me, &target.name).into_iter();
         let series = own.filter_map(|volume| state.series.get(&(volume, target.name.clone())));
         let series = series.filter(|series| {
@@ -70,13 +72,6 @@ fn due(state: &ClusterState, me: NodeId, now: Timestamp) -> Vec<(BackupTarget, V
         due.extend(series.map(|series| (target.clone(), series.id)));
     }
     due
-}
-
-fn last_scheduled(target: &BackupTarget, now: Timestamp) -> Option<Timestamp> {
-    let schedule = VERIFY_SCHEDULE.of(&target.config)?;
-    let now = now.0 / MINUTE;
-    let mut times = (now.saturating_sub(LOOK_BACK_MINUTES)..=now).rev().map(|minute| Timestamp(minute * MINUTE));
-    times.find(|at| schedule.names(calendar::minute(*at)))
 }
 
 #[cfg(test)]
