@@ -131,14 +131,7 @@ fn check_config(
 
 /// Refuses the keys that pools of this kind do not use.
 fn check_driver_keys(kind: PoolKind, config: &basalt_types::Map) -> Result<(), Error> {
-    let keys = [
-        (pool::SIZE.name(), matches!(kind, PoolKind::Zfs | PoolKind::Btrfs)),
-        (pool::VOLUME_BLOCK_TYPE.name(), kind == PoolKind::Dir),
-        (pool::ZFS_POOL_NAME.name(), kind == PoolKind::Zfs),
-        (pool::BTRFS_MOUNT_OPTIONS.name(), kind == PoolKind::Btrfs),
-    ];
-    let mut keys = keys.into_iter().chain(pool::CEPH.map(|key| (key, kind == PoolKind::Ceph)));
-    let Some((key, _)) = keys.find(|(key, applies)| !applies && config.contains_key(*key)) else { return Ok(()) };
+    let Some(key) = kind.unused_keys().find(|key| config.contains_key(*key)) else { return Ok(()) };
     let remedy = if key == pool::SIZE.name() { "leave it out, or use the driver btrfs or zfs" } else { "leave it out" };
     Err(Error::invalid(format!("config.{key}"), format!("has no effect on a {} pool: {remedy}", kind.as_str())))
 }
@@ -171,7 +164,7 @@ pub async fn create(call: Call, body: wire::Post) -> Outcome {
         call.set_pending(object, kind.as_str(), member, config).await?;
         return outcome::created(&location);
     }
-    if kind == PoolKind::Ceph && !config.contains_key(pool::CEPH_USER_NAME.name()) {
+    if kind.uses_key(pool::CEPH_USER_NAME.name()) && !config.contains_key(pool::CEPH_USER_NAME.name()) {
         return Err(Error::invalid(
             format!("config.{}", pool::CEPH_USER_NAME),
             "is missing. QEMU holds this user's key, so name one that can only use this OSD pool: `ceph auth \

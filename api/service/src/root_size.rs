@@ -2,7 +2,6 @@
 //! only to a running guest.
 
 use basalt_model::instance::{Instance, Kind};
-use basalt_model::pool::PoolKind;
 use basalt_model::{ClusterState, Command};
 
 use crate::call::Call;
@@ -44,6 +43,7 @@ fn lowered(before: &ClusterState, after: &ClusterState, instance: &Instance) -> 
     }
     let old = before.root_disk(&instance.project, &instance.spec)?;
     let new = after.root_disk(&instance.project, &after.instances.get(&instance.id)?.spec)?.size?;
-    let is_ignored = instance.spec.kind == Kind::Container && before.pools.get(&old.pool)?.kind == PoolKind::Dir;
+    let is_ignored =
+        instance.spec.kind == Kind::Container && !before.pools.get(&old.pool)?.kind.enforces_file_system_size();
     (!is_ignored && old.size.is_none_or(|old| new < old)).then_some(new)
 }

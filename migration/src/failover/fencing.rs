@@ -15,7 +15,6 @@ use std::time::Duration;
 use basalt_driver::Error;
 use basalt_model::command::FailoverCommand;
 use basalt_model::instance::{Instance, Intent, StopMode};
-use basalt_model::pool::PoolKind;
 use basalt_model::{ClusterState, Command, InstanceId, StateView};
 use basalt_runtime::host_info;
 use basalt_step::{Pass, StepError};
@@ -76,7 +75,7 @@ fn locked_volumes(view: &ClusterState, guests: &BTreeSet<InstanceId>) -> Locked 
     let instances = guests.iter().filter(|id| view.is_shared_volume(**id)).filter_map(|id| view.instances.get(id));
     let volumes = instances.flat_map(|instance| view.group_of(instance).ids().collect::<Vec<_>>());
     let volumes = volumes.filter_map(|id| Some((view.volume(id)?.pool()?, id)));
-    volumes.filter(|(pool, _)| pool.kind == PoolKind::Shared).map(|(pool, id)| (pool.name.clone(), id)).collect()
+    volumes.filter(|(pool, _)| pool.kind.holds_file_locks()).map(|(pool, id)| (pool.name.clone(), id)).collect()
 }
 
 /// Gives orders to the guard, and wakes the guests' tasks whenever this member gets or loses its lease. Ends at shutdown.

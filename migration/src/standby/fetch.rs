@@ -12,7 +12,6 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use basalt_model::pool::PoolKind;
 use basalt_model::{Epoch, InstanceId, PoolName, SnapshotId};
 use basalt_pools::standby_copies::Unfit;
 use basalt_step::StepError;
@@ -71,8 +70,9 @@ impl Receiving<'_> {
         let (store, pool) = self.place;
         let epoch = self.to.epoch;
         let refresh = self.found.is_some();
-        let is_zfs = ctx.cluster.view().pools.get(pool).is_some_and(|pool| pool.kind == PoolKind::Zfs);
-        if !is_zfs || store.native.is_none() {
+        let needs_linear_history =
+            ctx.cluster.view().pools.get(pool).is_some_and(|pool| pool.kind.streams_need_linear_history());
+        if !needs_linear_history || store.native.is_none() {
             self.fetch(ctx, epoch, refresh, StreamFormat::Any).await?;
             return Ok(None);
         }

@@ -4,7 +4,6 @@ use std::collections::BTreeSet;
 
 use basalt_model::instance::Kind;
 use basalt_model::level::LEVEL_11;
-use basalt_model::pool::PoolKind;
 use basalt_model::volume::Content;
 use basalt_model::{ClusterState, InstanceId, SnapshotId, VolumeId};
 use basalt_pools::VolumeGuard;
@@ -54,7 +53,7 @@ impl<'a> Update<'a> {
         let former = ctx.pools.copies.copied(original.id).filter(|former| former.disk == original.disk);
         let state = (together && original.content != Content::Iso).then(RoundState::new_id);
         // Starting a new copy would drop the last complete round. Only ZFS needs a new copy to receive streams again.
-        let holds_round = state.is_some() && former.is_some() && original.kind != PoolKind::Zfs;
+        let holds_round = state.is_some() && former.is_some() && !original.kind.streams_need_linear_history();
         // Files can be compared with those of any earlier state.
         let continues = holds_round || !original.kind.copies_at_once();
         let found = found.filter(|found| continues || is_same_history(found.epoch, original.history()));
@@ -64,7 +63,7 @@ impl<'a> Update<'a> {
         let kept = BTreeSet::new();
         let moment = Moment::now(&ctx.clock);
         // An earlier release would keep the guests paused for the whole copy.
-        let owner_copies = original.kind == PoolKind::Dir
+        let owner_copies = !original.kind.has_atomic_file_snapshots()
             && original.content == Content::Files
             && ctx.cluster.view().feature_level >= LEVEL_11;
         let mut update =

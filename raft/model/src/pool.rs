@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
+use crate::keys::pool;
 use crate::level::{LEVEL_9, LEVEL_10};
 use crate::{Generation, NodeId, PoolName};
 
@@ -11,6 +12,10 @@ use crate::{Generation, NodeId, PoolName};
 pub const ZFS_FUSE: &str = "zfs-fuse";
 
 /// Storage driver of a pool.
+///
+/// Its methods are the table of capabilities. Code outside the storage drivers calls them and names no variant, so
+/// that a new driver has to answer each question here. Apply depends on the answers: changing one for an existing
+/// driver needs a feature level.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum PoolKind {
@@ -81,6 +86,96 @@ impl PoolKind {
             PoolKind::Dir | PoolKind::Zfs | PoolKind::Ceph | PoolKind::Shared => false,
             PoolKind::Btrfs => true,
         }
+    }
+
+    /// Whether the size of a filesystem volume or of a container's root disk is enforced on every member.
+    pub fn enforces_file_system_size(self) -> bool {
+        match self {
+            PoolKind::Dir => false,
+            PoolKind::Zfs | PoolKind::Btrfs | PoolKind::Ceph | PoolKind::Shared => true,
+        }
+    }
+
+    /// Whether a snapshot of a file system is consistent while guests write to it.
+    pub fn has_atomic_file_snapshots(self) -> bool {
+        match self {
+            PoolKind::Dir => false,
+            PoolKind::Zfs | PoolKind::Btrfs | PoolKind::Ceph | PoolKind::Shared => true,
+        }
+    }
+
+    /// Whether the kernel can attribute a container's I/O to its cgroup, which I/O limits require.
+    pub fn can_limit_container_io(self) -> bool {
+        match self {
+            PoolKind::Dir | PoolKind::Btrfs | PoolKind::Ceph | PoolKind::Shared => true,
+            PoolKind::Zfs => false,
+        }
+    }
+
+    /// Whether a container starts without its I/O limits on a host that lacks cgroup v2, unless its project imposes them.
+    pub fn has_optional_io_limits(self) -> bool {
+        match self {
+            PoolKind::Dir | PoolKind::Zfs | PoolKind::Ceph | PoolKind::Shared => false,
+            PoolKind::Btrfs => true,
+        }
+    }
+
+    /// Whether space can be reserved for a volume.
+    pub fn can_reserve_space(self) -> bool {
+        match self {
+            PoolKind::Dir | PoolKind::Btrfs | PoolKind::Ceph | PoolKind::Shared => false,
+            PoolKind::Zfs => true,
+        }
+    }
+
+    /// Whether a container can create subvolumes, which the size of its volume does not limit at first.
+    pub fn has_guest_subvolumes(self) -> bool {
+        match self {
+            PoolKind::Dir | PoolKind::Zfs | PoolKind::Ceph | PoolKind::Shared => false,
+            PoolKind::Btrfs => true,
+        }
+    }
+
+    /// Whether the processes that export volumes hold file locks, which prevent a failover until they end.
+    pub fn holds_file_locks(self) -> bool {
+        match self {
+            PoolKind::Dir | PoolKind::Zfs | PoolKind::Btrfs | PoolKind::Ceph => false,
+            PoolKind::Shared => true,
+        }
+    }
+
+    /// Whether native send streams omit the immutable and append-only flags of files.
+    pub fn streams_lose_file_flags(self) -> bool {
+        match self {
+            PoolKind::Dir | PoolKind::Zfs | PoolKind::Ceph | PoolKind::Shared => false,
+            PoolKind::Btrfs => true,
+        }
+    }
+
+    /// Whether a standby copy can receive native streams only while it shares a linear snapshot history with its
+    /// original. Otherwise it has to be sent again, or updated by comparing files.
+    pub fn streams_need_linear_history(self) -> bool {
+        match self {
+            PoolKind::Dir | PoolKind::Btrfs | PoolKind::Ceph | PoolKind::Shared => false,
+            PoolKind::Zfs => true,
+        }
+    }
+
+    /// Returns the configuration keys that have no effect on such a pool.
+    pub fn unused_keys(self) -> impl Iterator<Item = &'static str> {
+        let keys = [
+            (pool::SIZE.name(), matches!(self, PoolKind::Zfs | PoolKind::Btrfs)),
+            (pool::VOLUME_BLOCK_TYPE.name(), self == PoolKind::Dir),
+            (pool::ZFS_POOL_NAME.name(), self == PoolKind::Zfs),
+            (pool::BTRFS_MOUNT_OPTIONS.name(), self == PoolKind::Btrfs),
+        ];
+        let ceph_keys = pool::CEPH.map(|key| (key, self == PoolKind::Ceph));
+        keys.into_iter().chain(ceph_keys).filter(|(_, is_used)| !is_used).map(|(key, _)| key)
+    }
+
+    /// Whether a configuration key has an effect on such a pool.
+    pub fn uses_key(self, key: &str) -> bool {
+        self.unused_keys().all(|unused| unused != key)
     }
 
     /// Returns the lowest feature level at which all members know such pools.

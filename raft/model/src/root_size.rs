@@ -6,7 +6,6 @@
 use crate::instance::{Instance, Kind, Spec};
 use crate::keys::disk;
 use crate::level::LEVEL_10;
-use crate::pool::PoolKind;
 use crate::project::Project;
 use crate::rejected::{Outcome, invalid};
 use crate::volume::DISK_SIZE;
@@ -31,7 +30,7 @@ impl ClusterState {
         if is_container && self.is_shared_pool(&root.pool) {
             return Some((size.unwrap_or(DISK_SIZE), "is on shared storage"));
         }
-        let counts = (!is_container || pool.kind != PoolKind::Dir) && self.bounds_disks(project, &root.pool);
+        let counts = (!is_container || pool.kind.enforces_file_system_size()) && self.bounds_disks(project, &root.pool);
         if !counts {
             return None;
         }

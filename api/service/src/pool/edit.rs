@@ -5,7 +5,7 @@
 
 use basalt_model::command::PoolCommand;
 use basalt_model::keys::pool;
-use basalt_model::pool::{Pool, PoolKind};
+use basalt_model::pool::Pool;
 use basalt_model::{Command, NodeId};
 use basalt_types::Map;
 use basalt_types::network::Put;
@@ -39,7 +39,8 @@ async fn update(call: &Call, name: &str, body: Put, replace: bool) -> Outcome {
         return Err(Error::invalid(format!("config.{key}"), "cannot be changed once the pool exists"));
     }
     let grown = grow(call, &pool, part, &shown, &wanted).await?;
-    let options = if pool.kind == PoolKind::Btrfs { pool::BTRFS_MOUNT_OPTIONS.text(&wanted) } else { None };
+    let has_options = pool.kind.uses_key(pool::BTRFS_MOUNT_OPTIONS.name());
+    let options = if has_options { pool::BTRFS_MOUNT_OPTIONS.text(&wanted) } else { None };
     if let Some(options) = options.filter(|options| pool::BTRFS_MOUNT_OPTIONS.text(&shown) != Some(*options)) {
         // Try the options first, because invalid ones would keep the pool from being mounted after the next restart.
         call.ports.volumes.remount_pool(&pool.name, options).await?;

@@ -7,7 +7,6 @@
 use basalt_model::device::{self, Device};
 use basalt_model::instance::{Instance, Kind, Spec};
 use basalt_model::keys::disk::{LIMITS_MAX, LIMITS_READ, LIMITS_WRITE, SIZE};
-use basalt_model::pool::PoolKind;
 use basalt_model::profile::Profile;
 use basalt_model::{ClusterState, PoolName, ProjectName};
 
@@ -47,9 +46,12 @@ fn find(state: &ClusterState, project: &ProjectName, spec: &Spec) -> Vec<Limit> 
             Ok(Device::Volume(disk)) => (disk.pool, false),
             Ok(_) | Err(_) => continue,
         };
+        let has_root_size = is_root && SIZE.of(&properties).is_some_and(|size| size > 0);
         let keys: &[&'static str] = match state.pools.get(&pool).map(|pool| pool.kind) {
-            Some(PoolKind::Dir) if is_root && SIZE.of(&properties).is_some_and(|size| size > 0) => &[SIZE.name()],
-            Some(PoolKind::Zfs) => &[LIMITS_MAX.name(), LIMITS_READ.name(), LIMITS_WRITE.name()],
+            Some(kind) if has_root_size && !kind.enforces_file_system_size() => &[SIZE.name()],
+            Some(kind) if !kind.can_limit_container_io() => {
+                &[LIMITS_MAX.name(), LIMITS_READ.name(), LIMITS_WRITE.name()]
+            }
             Some(_) | None => &[],
         };
         for &key in keys {

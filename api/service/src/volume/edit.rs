@@ -5,7 +5,6 @@ use std::time::Duration;
 use basalt_model::access::Need;
 use basalt_model::command::VolumeCommand;
 use basalt_model::keys::volume::{SIZE, ZFS_RESERVE_SPACE, ZFS_USE_REFQUOTA};
-use basalt_model::pool::PoolKind;
 use basalt_model::volume::{Content, CustomVolume, Work};
 use basalt_model::{Command, Fingerprint, PoolName, VolumeId, instance};
 use basalt_types::volume::Put;
@@ -17,7 +16,7 @@ use crate::error::{Error, refuse};
 use crate::incomplete_copies;
 use crate::outcome::{self, Outcome};
 use crate::volume_resource::url;
-use crate::{spec, wait};
+use crate::{snapshot, spec, wait};
 
 /// How long the response to a deletion waits until the space is free again. The name is free at once.
 const REMOVAL_TIMEOUT: Duration = Duration::from_secs(30);
@@ -143,8 +142,8 @@ async fn check_content_fits(call: &Call, wanted: &CustomVolume) -> Result<(), Er
 async fn check_reservation(call: &Call, present: &CustomVolume, wanted: &CustomVolume) -> Result<(), Error> {
     let reserved =
         |volume: &CustomVolume| if ZFS_RESERVE_SPACE.of(&volume.config) { volume.size().unwrap_or(0) } else { 0 };
-    let on_zfs = call.view.pools.get(&wanted.pool).is_some_and(|pool| pool.kind == PoolKind::Zfs);
-    if !on_zfs || wanted.owner != call.me() || reserved(wanted) <= reserved(present) {
+    let can_reserve = call.view.pools.get(&wanted.pool).is_some_and(|pool| pool.kind.can_reserve_space());
+    if !can_reserve || wanted.owner != call.me() || reserved(wanted) <= reserved(present) {
         return Ok(());
     }
     let used = call.ports.volumes.usage(wanted.id).await?.map_or(0, |usage| usage.used);
@@ -161,7 +160,7 @@ async fn check_reservation(call: &Call, present: &CustomVolume, wanted: &CustomV
 /// Gives a volume the content of one of its snapshots. The response follows once that is done. All snapshots stay.
 async fn restore(call: &Call, volume: &CustomVolume, name: &str) -> Outcome {
     let short = name.strip_prefix(&format!("{}/", volume.name)).unwrap_or(name);
-    let wanted = find::snapshot_named(call, volume, short)?;
+    let wanted = snapshot::find_of_custom(&call.view, volume, short)?;
     refuse(wait::lost_owner(&call.view, volume.id))?;
     let begin = VolumeCommand::Begin {
         id: volume.id,

@@ -1,8 +1,7 @@
 //! Renames a volume, moves it to another pool, project or member, or sends it to another server. Devices follow a move.
 
 use basalt_model::command::VolumeCommand;
-use basalt_model::pool::PoolKind;
-use basalt_model::volume::{CopyOf, CustomVolume, JobRecord, Origin, Stage};
+use basalt_model::volume::{CopyOf, CustomVolume, JobRecord, Origin, Stage, Volume};
 use basalt_model::{Command, Epoch, Generation, NodeId, VolumeId, VolumeName};
 use basalt_types::volume::Change;
 use serde_json::Map;
@@ -17,7 +16,7 @@ use crate::wait;
 pub async fn post(call: Call, place: Place, body: Change) -> Outcome {
     let to = destination(&call, &body)?;
     if to.is_none() && (body.migration || body.target.is_some()) {
-        return migrate::send(call, &place, body.target, body.volume_only).await;
+        return migrate::send(call, &place, None, body.volume_only, body.target).await;
     }
     let volume = match to {
         // A single server reports the location of its volumes as "none".
@@ -43,8 +42,8 @@ pub async fn post(call: Call, place: Place, body: Change) -> Outcome {
         return rename(&call, volume, name).await;
     }
     let moved = CustomVolume { owner, pool, project, name, ..volume.clone() };
-    let is_to_directories = call.view.pools.get(&moved.pool).is_some_and(|pool| pool.kind == PoolKind::Dir);
-    if is_to_directories && moved.pool != volume.pool && moved.size().is_some() && call.view.online(owner) {
+    let may_ignore_size = call.view.pools.get(&moved.pool).is_some_and(|pool| !pool.kind.enforces_file_system_size());
+    if may_ignore_size && moved.pool != volume.pool && moved.size().is_some() && call.view.online(owner) {
         // Only that member knows whether its file system has quotas.
         call.on(owner)?;
         edit::check_enforced(&call, &moved)?;
@@ -96,8 +95,7 @@ async fn relocate(call: Call, volume: CustomVolume, moved: CustomVolume) -> Outc
     };
     let url = url(&moved);
     let project = moved.project.clone();
-    let mut new = operation(&call, "Moving storage volume", &volume);
-    new.resources = vec![("storage_volumes", url.clone())];
+    let new = operation(&call, "Moving storage volume", Volume::custom(&call.view, &moved));
     call.propose(Command::Volume(VolumeCommand::Create { volume: Box::new(moved), snapshots })).await?;
     call.start(new, |call, handle| async move {
         wait::volume::made(&call.tasks, id, &handle).await?;

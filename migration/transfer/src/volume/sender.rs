@@ -9,7 +9,7 @@ use basalt_model::instance::{Instance, Kind};
 use basalt_model::keys::cluster::TRANSFER_COMPRESSION;
 use basalt_model::keys::instance::SECURITY_PRIVILEGED;
 use basalt_model::keys::pool::transfer_rate;
-use basalt_model::pool::{Pool, PoolKind};
+use basalt_model::pool::Pool;
 use basalt_model::volume::{Content, Stage, Volume};
 use basalt_model::{Cluster, ClusterState, Epoch, InstanceId, PoolName, SnapshotId, VolumeId};
 use basalt_pools::layout::attached_volumes;
@@ -372,8 +372,8 @@ async fn streams_lose_flags(view: &ClusterState, store: &Store, request: &Reques
     let Some(volume) = view.volume(request.source) else { return false };
     let is_privileged = |user: &&Instance| SECURITY_PRIVILEGED.of(&view.expanded_config(&user.project, &user.spec));
     let moves_alone = view.volumes.get(&request.to).and_then(|new| new.copies()).is_some_and(|copy| copy.moves);
-    let is_on_btrfs = volume.pool().is_some_and(|pool| pool.kind == PoolKind::Btrfs);
-    if !is_on_btrfs || volume.content() != Content::Files || !(moves_alone || volume.users().iter().any(is_privileged))
+    let loses_flags = volume.pool().is_some_and(|pool| pool.kind.streams_lose_file_flags());
+    if !loses_flags || volume.content() != Content::Files || !(moves_alone || volume.users().iter().any(is_privileged))
     {
         return false;
     }

@@ -3,17 +3,16 @@
 use std::sync::Arc;
 
 use basalt_migration::failover::preserve;
-use basalt_migration::pause::LockedVolumes;
-use basalt_model::pool::PoolKind;
 use basalt_model::volume::{Content, CustomVolume, Origin, Report, Stage, Volume};
-use basalt_model::{PoolName, SnapshotId, StateView, VolumeId};
+use basalt_model::{PoolName, StateView, VolumeId};
 use basalt_pools::layout::{custom_volume, volume_accounting};
 use basalt_step::StepError;
 use basalt_storage::Store;
 
 use super::belongs_on_member;
 use super::steps::HostStep;
-use crate::volume::execute::{check_reserve, copy, remove_snapshot, run_job, snapshot_size, take_snapshot};
+use crate::instance::snapshot;
+use crate::volume::execute::{copy, remove_snapshot, run_job, snapshot_size};
 use crate::volume::plan::VolumeStep;
 use crate::{Agent, Context};
 
@@ -45,7 +44,7 @@ pub(super) async fn perform(
             None
         }
         HostStep::Volume(VolumeStep::TakeSnapshot(snapshot)) => {
-            take(agent, Volume::custom(view, volume), snapshot).await?;
+            snapshot::take(agent, Volume::custom(view, volume), snapshot).await?;
             let size = snapshot_size(ctx, view, volume.id, snapshot).await;
             Some(Report::Taken { snapshot, size })
         }
@@ -94,24 +93,6 @@ async fn resize(store: &Store, volume: &CustomVolume, size: Option<u64>) -> Resu
         Content::Files if !store.volumes.limits_files() => Ok(()),
         Content::Files | Content::Block => Ok(store.volumes.resize(volume.id, size, volume_accounting(volume)).await?),
     }
-}
-
-/// Takes a snapshot. If the pool copies the volume, the guests that write to it are paused: otherwise a disk contains a corrupt
-/// file system, and files are from different moments.
-async fn take(agent: &Arc<Agent>, volume: Volume<'_>, snapshot: SnapshotId) -> Result<(), StepError> {
-    check_reserve(&agent.ctx, volume, snapshot).await?;
-    let is_copied = volume.pool().is_some_and(|pool| match volume.content() {
-        Content::Block => !pool.kind.copies_at_once(),
-        // A shared pool freezes the file system itself.
-        Content::Files => pool.kind == PoolKind::Dir,
-        Content::Iso => false,
-    });
-    if is_copied {
-        let locked = LockedVolumes::lock(&agent.migration, volume.state, &[(volume.id, snapshot)]).await?;
-        return locked.take(&agent.for_migration()).await;
-    }
-    let _guard = agent.ctx.pools.lock(volume.id).snapshot().await;
-    take_snapshot(&agent.ctx, volume, snapshot).await
 }
 
 /// Removes a volume, once a quorum confirms that it is being deleted or has failed.

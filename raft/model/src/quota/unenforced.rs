@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 use super::{Resource, hides_pool, limits_disks, stored, volumes};
 use crate::instance::Kind;
 use crate::level::{LEVEL_10, LEVEL_11};
-use crate::pool::{Pool, PoolKind};
+use crate::pool::Pool;
 use crate::project::Project;
 use crate::rejected::{Outcome, invalid};
 use crate::volume::{Content, Origin};
@@ -27,18 +27,19 @@ pub fn opens_pool(state: &ClusterState, project: &Project, pool: &Pool) -> bool 
 
 /// Whether a tenant could store more in a pool than its quota allows.
 fn escapes_quota(project: &Project, pool: &Pool) -> bool {
-    pool.kind == PoolKind::Dir && restriction::restricted(project) && limits_disks(project, &pool.name)
+    !pool.kind.enforces_file_system_size() && restriction::restricted(project) && limits_disks(project, &pool.name)
 }
 
 /// Returns a pool that the project has to use instead of this one, at feature level 10.
 fn alternative<'a>(state: &'a ClusterState, project: &Project, pool: &Pool) -> Option<&'a PoolName> {
     let is_set = |resource: Resource| project.config.contains_key(&resource.key());
     let is_closed = state.feature_level >= LEVEL_10
-        && pool.kind == PoolKind::Dir
+        && !pool.kind.enforces_file_system_size()
         && restriction::restricted(project)
         && is_set(Resource::Disk)
         && !is_set(Resource::DiskIn(pool.name.clone()));
-    let enforces = |other: &&Pool| is_closed && other.kind != PoolKind::Dir && !hides_pool(project, &other.name);
+    let enforces =
+        |other: &&Pool| is_closed && other.kind.enforces_file_system_size() && !hides_pool(project, &other.name);
     state.pools.values().find(enforces).map(|other| &other.name)
 }
 
@@ -58,11 +59,12 @@ pub(super) fn check(before: &ClusterState, state: &ClusterState, project: &Proje
         if was_limited && former.contains_key(&place) {
             continue;
         }
-        let other =
-            match state.pools.values().find(|other| opens_pool(state, project, other) && other.kind != PoolKind::Dir) {
-                Some(other) => format!("pool {}", other.name),
-                None => "a ZFS or Btrfs pool".to_owned(),
-            };
+        let is_alternative =
+            |other: &&Pool| opens_pool(state, project, other) && other.kind.enforces_file_system_size();
+        let other = match state.pools.values().find(is_alternative) {
+            Some(other) => format!("pool {}", other.name),
+            None => "a ZFS or Btrfs pool".to_owned(),
+        };
         let for_pool = Resource::DiskIn(pool.name.clone()).key();
         let key = if project.config.contains_key(&for_pool) { for_pool } else { Resource::Disk.key() };
         let why = format!(

@@ -14,7 +14,6 @@ use crate::keys::{disk, nic};
 use crate::level::LEVEL_11;
 use crate::limit::{DiskRate, parse_disk_rate, parse_rate};
 use crate::network::{Network, NetworkKind};
-use crate::pool::PoolKind;
 use crate::project::Project;
 use crate::rejected::{Outcome, invalid};
 use crate::{ClusterState, ProjectName, traffic};
@@ -71,7 +70,7 @@ pub(super) fn check(state: &ClusterState, project: &Project, instance: &Instance
                     format!("a bridge filters only fixed addresses: set {}", nic::IPV4_ADDRESS)
                 }
                 Ok(device)
-                    if key == RESTRICTED_DEVICES_DISK_LIMIT.name() && is_container_on_zfs(state, instance, &device) =>
+                    if key == RESTRICTED_DEVICES_DISK_LIMIT.name() && cannot_limit_io(state, instance, &device) =>
                 {
                     "ZFS cannot limit the I/O of a container: use another pool, or a VM".to_owned()
                 }
@@ -106,10 +105,10 @@ pub(super) fn check_metered(state: &ClusterState, project: &Project) -> Outcome 
     Ok(())
 }
 
-fn is_container_on_zfs(state: &ClusterState, instance: &Instance, device: &device::Device) -> bool {
+fn cannot_limit_io(state: &ClusterState, instance: &Instance, device: &device::Device) -> bool {
     let pool = device.root().map(|root| &root.pool).or_else(|| device.volume().map(|disk| &disk.pool));
     let pool = pool.and_then(|name| state.pools.get(name));
-    instance.spec.kind == Kind::Container && pool.is_some_and(|pool| pool.kind == PoolKind::Zfs)
+    instance.spec.kind == Kind::Container && pool.is_some_and(|pool| !pool.kind.can_limit_container_io())
 }
 
 /// Whether the filter would drop all IPv4 traffic of an interface, although its network may have IPv4.

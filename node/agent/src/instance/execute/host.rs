@@ -6,13 +6,11 @@ use std::time::{Duration, Instant};
 use basalt_driver::{Guest, GuestStatus, InstanceDriver, State};
 use basalt_migration::downtime;
 use basalt_migration::failover::fencing;
-use basalt_migration::pause::{LockedVolumes, while_paused};
 use basalt_model::device::Root;
 use basalt_model::instance::{Instance, Intent, Kind, Origin, Phase, Run};
-use basalt_model::pool::PoolKind;
-use basalt_model::snapshot_group::GroupVolume;
+use basalt_model::reason::{Cause, Problem};
 use basalt_model::volume::{Content, Job, Volume};
-use basalt_model::{Cluster, Generation, InstanceId, PoolName, SnapshotId, StateView};
+use basalt_model::{Cluster, Generation, InstanceId, PoolName, StateView};
 use basalt_pools::layout::{self, accounting};
 use basalt_step::StepError;
 use basalt_storage::Store;
@@ -81,7 +79,7 @@ pub(super) async fn perform(
             agent.migration.downtimes.end(&agent.migration, instance, None);
             Ok(())
         }
-        HostStep::Volume(VolumeStep::TakeSnapshot(snapshot)) => take_snapshot(agent, view, instance, snapshot).await,
+        HostStep::Volume(VolumeStep::TakeSnapshot(id)) => snapshot::take(agent, Volume::root(view, instance), id).await,
         HostStep::Volume(VolumeStep::RemoveSnapshot(snapshot)) => {
             volume::remove_snapshot(ctx, Volume::root(view, instance), snapshot).await
         }
@@ -136,50 +134,9 @@ async fn check_before_stop(
     let spec = spec::build(agent, view, instance, wanted, purpose).await?;
     device::check_sources(view, instance, &spec)?;
     match agent.ctx.drivers.prepare(&spec).await {
-        Err(error @ (basalt_driver::Error::Host(_) | basalt_driver::Error::Unsupported(_))) => Err(error.into()),
+        Err(error) if error.prevents_start() => Err(error.into()),
         // Settings that a running guest cannot accept may still work at a new start.
         Ok(()) | Err(_) => Ok(()),
-    }
-}
-
-/// Takes a snapshot. A virtual machine is paused meanwhile, and so is a container if its storage volumes are included, or
-/// its files are copied one by one.
-async fn take_snapshot(
-    agent: &Arc<Agent>,
-    view: &StateView,
-    instance: &Instance,
-    snapshot: SnapshotId,
-) -> Result<(), StepError> {
-    let ctx = &agent.ctx;
-    let migration = agent.for_migration();
-    volume::check_reserve(ctx, Volume::root(view, instance), snapshot).await?;
-    let mut group: Vec<_> = view.group_volumes(instance.id, snapshot).iter().map(GroupVolume::key).collect();
-    for (id, snapshot) in &group {
-        if let Some(attached) = view.volume(*id) {
-            volume::check_reserve(ctx, attached, *snapshot).await?;
-        }
-    }
-    let is_copied = instance.spec.kind == Kind::Container
-        && Volume::root(view, instance).pool().is_some_and(|pool| pool.kind == PoolKind::Dir);
-    if !group.is_empty() || is_copied {
-        group.push((instance.id.into(), snapshot));
-        let take = LockedVolumes::lock(&agent.migration, view, &group).await?.take(&migration);
-        return match instance.spec.kind {
-            Kind::Container => take.await,
-            Kind::VirtualMachine => snapshot::quiesced(ctx, view, instance, snapshot, take).await,
-        };
-    }
-    // Lock first: a copy may hold the volume for a long time, and the VM must not stay paused that long.
-    let _guard = ctx.pools.lock(instance.id).snapshot().await;
-    let take = volume::take_snapshot(ctx, Volume::root(view, instance), snapshot);
-    match instance.spec.kind {
-        Kind::Container => take.await,
-        Kind::VirtualMachine => match memory::of_snapshot(view, instance, snapshot) {
-            Some(name) => memory::while_saved(agent, view, instance, name, take).await,
-            None => {
-                snapshot::quiesced(ctx, view, instance, snapshot, while_paused(&migration, &[instance], take)).await
-            }
-        },
     }
 }
 
@@ -231,7 +188,8 @@ async fn prepare(agent: &Arc<Agent>, view: &StateView, instance: &Instance, want
         let waits = match agent.root_sizes.settle(instance, size, resize(ctx, view, instance).await) {
             Ok(()) => None,
             Err(StepError::Refused(_)) if view.is_shared_volume(instance.id) => {
-                Some("size: a container on shared storage gets a larger root disk at its next start".into())
+                let why = "size: a container on shared storage gets a larger root disk at its next start";
+                Some(Problem::new(Cause::Deferred, why).into())
             }
             Err(why) if why.is_transient() => Some(why),
             Err(why) => return Err(why),

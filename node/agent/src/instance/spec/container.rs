@@ -11,7 +11,7 @@ use std::collections::BTreeMap;
 use basalt_driver::{Container, GuestStatus, IdMap, LowLevel, RootFs, Syscalls};
 use basalt_model::instance::{Config, Instance};
 use basalt_model::keys::instance as keys;
-use basalt_model::pool::{Pool, PoolKind};
+use basalt_model::pool::Pool;
 use basalt_model::{StateView, quota, restriction};
 use basalt_pools::layout;
 use basalt_runtime::fs;
@@ -142,7 +142,7 @@ fn forbids_subvolumes(view: &StateView, instance: &Instance, config: &Config) ->
     let has_quota = |pool: &Pool| quota::limits_disks(project, &pool.name) && !quota::hides_pool(project, &pool.name);
     restriction::restricted(project)
         && !keys::SECURITY_NESTING.of(config)
-        && view.pools.values().any(|pool| pool.kind == PoolKind::Btrfs && has_quota(pool))
+        && view.pools.values().any(|pool| pool.kind.has_guest_subvolumes() && has_quota(pool))
 }
 
 fn syscalls(config: &Config, forbids_subvolumes: bool) -> Result<Syscalls, StepError> {

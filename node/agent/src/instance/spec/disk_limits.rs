@@ -12,7 +12,6 @@ use basalt_model::instance::Instance;
 use basalt_model::keys::OptionalKey;
 use basalt_model::keys::disk::{LIMITS_MAX, LIMITS_READ, LIMITS_WRITE};
 use basalt_model::keys::project::RESTRICTED_DEVICES_DISK_LIMIT;
-use basalt_model::pool::PoolKind;
 use basalt_model::{ClusterState, PoolName};
 use basalt_runtime::fs;
 use basalt_step::StepError;
@@ -41,8 +40,8 @@ pub(super) fn by_disk(
         }
         let parsed = device::parse(&properties).ok();
         let pool = parsed.as_ref().and_then(|device| view.pools.get(pool(device)?));
-        // The kernel cannot attribute ZFS I/O to a cgroup. Only previously stored configurations have such a limit.
-        if pool.is_some_and(|pool| pool.kind == PoolKind::Zfs) {
+        // Only previously stored configurations have such a limit.
+        if pool.is_some_and(|pool| !pool.kind.can_limit_container_io()) {
             continue;
         }
         // Earlier releases ignored these limits, and the container must still start. A project's ceiling is never ignored.
@@ -50,7 +49,7 @@ pub(super) fn by_disk(
             .projects
             .get(&instance.project)
             .is_some_and(|project| project.config.contains_key(RESTRICTED_DEVICES_DISK_LIMIT.name()));
-        if !can_throttle && !has_ceiling && pool.is_some_and(|pool| pool.kind == PoolKind::Btrfs) {
+        if !can_throttle && !has_ceiling && pool.is_some_and(|pool| pool.kind.has_optional_io_limits()) {
             continue;
         }
         let is_root = parsed.is_some_and(|device| device.root().is_some());
@@ -95,7 +94,7 @@ fn mean(all: &[DiskLimits]) -> DiskLimits {
 
 #[cfg(test)]
 mod tests {
-    use basalt_model::pool::Pool;
+    use basalt_model::pool::{Pool, PoolKind};
     use basalt_model::testing::{self, map};
 
     use super::*;
