@@ -21,7 +21,7 @@ mod root;
 pub(super) mod root_size;
 pub mod sample;
 pub mod shutdown;
-mod snapshot;
+pub(super) mod snapshot;
 pub(super) mod spec;
 pub(super) mod task;
 mod templates;

@@ -12,13 +12,14 @@ use std::fmt::Display;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use basalt_model::{Command, ProposeError, Rejected};
 use basalt_runtime::Backoff;
 use basalt_step::{Pass, StepError};
 use futures_util::FutureExt;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
-use crate::Agent;
+use crate::{Agent, Context};
 
 /// How long a temporary problem may last before the user's request fails because of it.
 const TIMEOUT: Duration = Duration::from_secs(10);
@@ -117,5 +118,13 @@ where
                 }
             }
         }
+    }
+}
+
+/// Proposes a command. A rejection because the state has moved on is not an error: the next pass makes a new plan.
+pub(super) async fn propose(ctx: &Context, command: Command) -> Result<(), StepError> {
+    match ctx.cluster.propose(command).await {
+        Ok(_) | Err(ProposeError::Rejected(Rejected::Stale(_) | Rejected::NotFound { .. })) => Ok(()),
+        Err(error) => Err(error.into()),
     }
 }

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use basalt_model::command::VolumeCommand;
 use basalt_model::volume::{CustomVolume, Report, Stage, Volume};
-use basalt_model::{Cluster, Command, ProposeError, Rejected, StateView, VolumeId};
+use basalt_model::{Cluster, Command, StateView, VolumeId};
 use basalt_step::user_error::hinted;
 use basalt_step::{Pass, StepError};
 use tokio::sync::Notify;
@@ -154,11 +154,6 @@ async fn wait_for_stage_change(cluster: &dyn Cluster, volume: &CustomVolume) {
     }
 }
 
-/// Reports to the cluster. A rejection because the state has moved on is not an error: the next pass makes a new plan.
 async fn notify(ctx: &Context, volume: &CustomVolume, report: Report) -> Result<(), StepError> {
-    let command = VolumeCommand::Report { id: volume.id, epoch: volume.epoch, report };
-    match ctx.cluster.propose(Command::Volume(command)).await {
-        Ok(_) | Err(ProposeError::Rejected(Rejected::Stale(_) | Rejected::NotFound { .. })) => Ok(()),
-        Err(error) => Err(error.into()),
-    }
+    tasks::propose(ctx, Command::Volume(VolumeCommand::Report { id: volume.id, epoch: volume.epoch, report })).await
 }

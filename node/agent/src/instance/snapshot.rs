@@ -1,17 +1,64 @@
-//! Snapshot steps that involve the guest: freezing its file systems, and the scheduled snapshot at its start.
+//! Snapshot steps that involve guests: pausing them, freezing their file systems, and the scheduled snapshot at a start.
 
+use std::sync::Arc;
+
+use basalt_migration::pause::{LockedVolumes, while_paused};
 use basalt_model::command::SnapshotCommand;
-use basalt_model::instance::Instance;
-use basalt_model::volume::Volume;
+use basalt_model::instance::{Instance, Kind};
+use basalt_model::snapshot_group::GroupVolume;
+use basalt_model::volume::{Content, Volume};
 use basalt_model::{ClusterState, Command, SnapshotId, StateView};
 use basalt_scheduler::snapshot_schedule;
 use basalt_step::StepError;
 
-use crate::Context;
+use super::memory;
 use crate::volume::execute::{check_reserve, store, take_snapshot};
+use crate::{Agent, Context};
+
+/// Takes a snapshot of any volume. The guests that write to it are paused if it is the root disk of a virtual machine,
+/// if other volumes are included, or if the pool copies the volume. Otherwise a disk would contain a corrupt file
+/// system, and files would be from different moments.
+pub(crate) async fn take(agent: &Arc<Agent>, volume: Volume<'_>, id: SnapshotId) -> Result<(), StepError> {
+    let ctx = &agent.ctx;
+    let state = volume.state;
+    let migration = agent.for_migration();
+    let vm = volume.instance().filter(|instance| instance.spec.kind == Kind::VirtualMachine);
+    check_reserve(ctx, volume, id).await?;
+    let mut group: Vec<_> = state.group_volumes(volume.id, id).iter().map(GroupVolume::key).collect();
+    for (attached, snapshot) in &group {
+        if let Some(attached) = state.volume(*attached) {
+            check_reserve(ctx, attached, *snapshot).await?;
+        }
+    }
+    if !group.is_empty() || vm.is_none() && is_copied(volume) {
+        group.push((volume.id, id));
+        let take = LockedVolumes::lock(&agent.migration, state, &group).await?.take(&migration);
+        return match vm {
+            Some(vm) => quiesced(ctx, state, vm, id, take).await,
+            None => take.await,
+        };
+    }
+    // Lock first: a copy may hold the volume for a long time, and a VM must not stay paused that long.
+    let _guard = ctx.pools.lock(volume.id).snapshot().await;
+    let take = take_snapshot(ctx, volume, id);
+    let Some(vm) = vm else { return take.await };
+    match memory::of_snapshot(state, vm, id) {
+        Some(name) => memory::while_saved(agent, state, vm, name, take).await,
+        None => quiesced(ctx, state, vm, id, while_paused(&migration, &[vm], take)).await,
+    }
+}
+
+/// Whether the pool takes a snapshot of the volume by copying its data while guests can write to it.
+fn is_copied(volume: Volume<'_>) -> bool {
+    volume.pool().is_some_and(|pool| match volume.content() {
+        Content::Block => !pool.kind.copies_at_once(),
+        Content::Files => !pool.kind.has_atomic_file_snapshots(),
+        Content::Iso => false,
+    })
+}
 
 /// Takes a snapshot while the file systems of the guest are frozen, if it can do that, and records whether they were.
-pub(super) async fn quiesced(
+async fn quiesced(
     ctx: &Context,
     view: &ClusterState,
     instance: &Instance,
