@@ -1,7 +1,7 @@
 //! The server, the cluster, its members and groups.
 
 use basalt_types::cluster::{
-    Cluster, Group, GroupPut, JoinToken, Member, MemberName, MemberPut, MemberState, MemberStatePost, Put,
+    Cluster, Group, JoinToken, Member, MemberName, MemberPut, MemberState, MemberStatePost, Put,
 };
 use basalt_types::migration::Plan;
 use basalt_types::operation::Operation;
@@ -113,11 +113,6 @@ impl Client {
         self.apply(Method::DELETE, path, None::<&()>).await
     }
 
-    /// All groups.
-    pub async fn groups(&self) -> Result<Vec<Group>> {
-        self.get(groups().with("recursion", "1")).await
-    }
-
     /// One group, with its `ETag`.
     pub async fn group(&self, name: &str) -> Result<Tagged<Group>> {
         self.get_tagged(groups().segment(name)).await
@@ -126,15 +121,5 @@ impl Client {
     /// Creates a group.
     pub async fn create_group(&self, wanted: &Group) -> Result<()> {
         self.apply(Method::POST, groups(), Some(wanted)).await
-    }
-
-    /// Replaces description and members of a group.
-    pub async fn replace_group(&self, name: &str, wanted: &GroupPut, etag: Option<&str>) -> Result<()> {
-        self.replace(groups().segment(name), wanted, etag).await
-    }
-
-    /// Deletes a group.
-    pub async fn delete_group(&self, name: &str) -> Result<()> {
-        self.apply(Method::DELETE, groups().segment(name), None::<&()>).await
     }
 }

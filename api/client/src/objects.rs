@@ -1,4 +1,4 @@
-//! Profiles, projects, networks and storage pools: list, read, create, replace, rename, delete.
+//! Profiles, projects, networks and storage pools: list, read, create, replace, delete.
 
 use basalt_types::network::{self, Lease, Network};
 use basalt_types::pool::{self, Pool, Resources};
@@ -70,12 +70,6 @@ impl Client {
     /// Replaces the writable fields of an object. With `etag`, it fails if the object has changed since it was read.
     pub async fn replace_object<T: Object>(&self, name: &str, wanted: &T::Replace, etag: Option<&str>) -> Result<()> {
         self.replace(T::path(name), wanted, etag).await
-    }
-
-    /// Renames an object.
-    pub async fn rename<T: Object>(&self, name: &str, to: &str) -> Result<()> {
-        let body = network::Rename { name: to.to_owned() };
-        self.apply(Method::POST, T::path(name), Some(&body)).await
     }
 
     /// Deletes an object.

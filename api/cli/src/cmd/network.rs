@@ -27,17 +27,15 @@ use crate::table::Table;
 const BRIDGE: &str = "bridge";
 
 #[derive(Debug, Subcommand)]
+#[command(mut_subcommands(object::help("a network", "Delete an unused network")))]
 pub(crate) enum Command {
     /// List networks
-    #[command(visible_alias = "ls")]
     List {
         #[arg(long)]
         all_projects: bool,
         #[command(flatten)]
-        output: Output,
+        list: object::ListArgs,
     },
-    /// Print a network as YAML
-    Show { name: String },
     /// Create a network on all members; reads YAML from standard input if that is not a terminal
     Create {
         name: String,
@@ -49,16 +47,10 @@ pub(crate) enum Command {
         #[arg(long, default_value = "")]
         description: String,
     },
-    /// Edit a network as YAML
-    Edit { name: String },
     #[command(flatten)]
-    Key(object::KeyCommand<object::Name>),
+    Object(object::Command<object::Name>),
     /// Rename an unused network
-    #[command(visible_alias = "mv")]
-    Rename { name: String, new_name: String },
-    /// Delete an unused network
-    #[command(visible_alias = "rm")]
-    Delete { name: String },
+    Rename(object::RenameArgs),
     /// Connect an instance to a network
     Attach(attach::Attach),
     /// Connect the instances of a profile to a network
@@ -118,8 +110,13 @@ pub(crate) async fn run(context: &Context, command: Command) -> Result<u8> {
     match command {
         Command::Doctor { name, output } => return doctor::doctor(&client, &name, output).await,
         Command::Trace(question) => return doctor::trace(&client, &question).await,
-        Command::List { all_projects, output } => list(&client, all_projects, output).await,
-        Command::Show { name } => object::show::<Network>(&client, Network::path(&name)).await,
+        Command::List { all_projects: false, list } => {
+            list.run(&client, Path::of(Network::COLLECTION), |networks| table(networks, false)).await
+        }
+        Command::List { all_projects: true, list } => {
+            let collection = Path::of(Network::COLLECTION).with("all-projects", "true");
+            list.run(&client.in_project(None), collection, |networks| table(networks, true)).await
+        }
         Command::Create { name, pairs, kind, description } => {
             let pairs = pairs::map(&pairs)?;
             let mut wanted: Post = crate::edit::read_optional_object(&Network::default())?;
@@ -132,15 +129,10 @@ pub(crate) async fn run(context: &Context, command: Command) -> Result<u8> {
             client.create::<Network>(&wanted).await?;
             context.say(format!("Created network {name}"))
         }
-        Command::Edit { name } => {
-            object::edit::<Network>(&client, Network::path(&name), context.editor.as_deref()).await
+        Command::Object(command) => {
+            command.run::<Network>(context, |id| Network::path(&id.name), |id| format!("network {}", id.name)).await
         }
-        Command::Key(command) => command.run::<Network>(&client, |id| Network::path(&id.name)).await,
-        Command::Rename { name, new_name } => Ok(client.rename::<Network>(&name, &new_name).await?),
-        Command::Delete { name } => {
-            client.delete::<Network>(&name).await?;
-            context.say(format!("Deleted network {name}"))
-        }
+        Command::Rename(rename) => rename.run(&client, Network::path).await,
         Command::Attach(wanted) => attach::attach(&client, wanted, Owner::Instance).await,
         Command::AttachProfile(wanted) => attach::attach(&client, wanted, Owner::Profile).await,
         Command::Detach(wanted) => attach::detach(&client, wanted, Owner::Instance).await,
@@ -158,29 +150,21 @@ pub(crate) async fn run(context: &Context, command: Command) -> Result<u8> {
     Ok(0)
 }
 
-async fn list(client: &Client, all_projects: bool, output: Output) -> Result<()> {
-    let networks: Vec<Network> = if all_projects {
-        let all = Path::of("networks").with("recursion", "1").with("all-projects", "true");
-        client.in_project(None).get(all).await?
-    } else {
-        client.list::<Network>().await?
-    };
-    output.list(&networks, || {
-        let headings = ["PROJECT", "NAME", "TYPE", "MANAGED", "IPV4", "IPV6", "DESCRIPTION", "USED BY", "STATE"];
-        let left_out = usize::from(!all_projects);
-        let mut table = Table::new(headings.into_iter().skip(left_out));
-        for n in &networks {
-            let key = |key: &str| n.config.get(key).map_or("", String::as_str);
-            let managed = if n.managed { "YES" } else { "NO" };
-            let used = n.used_by.len().to_string();
-            let state = n.status.to_uppercase();
-            let v4 = key("ipv4.address");
-            let v6 = key("ipv6.address");
-            let cells = [&n.project, &n.name, &n.kind, managed, v4, v6, &n.description, &used, &state];
-            table.row(cells.into_iter().skip(left_out));
-        }
-        table
-    })
+fn table(networks: &[Network], all_projects: bool) -> Table {
+    let headings = ["PROJECT", "NAME", "TYPE", "MANAGED", "IPV4", "IPV6", "DESCRIPTION", "USED BY", "STATE"];
+    let left_out = usize::from(!all_projects);
+    let mut table = Table::new(headings.into_iter().skip(left_out));
+    for n in networks {
+        let key = |key: &str| n.config.get(key).map_or("", String::as_str);
+        let managed = if n.managed { "YES" } else { "NO" };
+        let used = n.used_by.len().to_string();
+        let state = n.status.to_uppercase();
+        let v4 = key("ipv4.address");
+        let v6 = key("ipv6.address");
+        let cells = [&n.project, &n.name, &n.kind, managed, v4, v6, &n.description, &used, &state];
+        table.row(cells.into_iter().skip(left_out));
+    }
+    table
 }
 
 async fn leases(client: &Client, name: &str, output: Output) -> Result<()> {

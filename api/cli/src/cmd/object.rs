@@ -1,8 +1,13 @@
-//! Shared commands of all objects that have a description and configuration keys.
+//! The commands that all kinds of objects share: `list`, `show`, `edit`, `get`, `set`, `unset`, `rename` and `delete`.
+//!
+//! Most kinds include [`Command`], and add [`ListArgs`] and [`RenameArgs`]; `network/address_set.rs` is a short example.
+//! A kind that lacks one of these commands, or gives it further options, declares them itself and calls the functions.
+
+use std::convert::identity;
 
 use anyhow::Result;
-use basalt_client::{Client, Path};
-use basalt_types::network::Put;
+use basalt_client::{Client, Method, Path};
+use basalt_types::network::{Put, Rename};
 use basalt_types::{
     Map, acl, address_set, backup_target, balance, network, peer, pool, profile, project, volume, zone,
 };
@@ -11,8 +16,10 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 use crate::cmd::property::{Key, Pairs};
-use crate::output;
+use crate::context::Context;
+use crate::output::{self, Output};
 use crate::retry::retried;
+use crate::table::Table;
 
 /// An object with a description and keys.
 pub(crate) trait Keyed: DeserializeOwned + Serialize {
@@ -20,10 +27,12 @@ pub(crate) trait Keyed: DeserializeOwned + Serialize {
     fn description(&mut self) -> &mut String;
     /// Returns the body of the `PUT` request that stores the object.
     fn into_put(self) -> impl Serialize;
+    /// Lets the user edit the object at `path`.
+    async fn edit(context: &Context, path: Path) -> Result<()>;
 }
 
 macro_rules! keyed {
-    ($($kind:ty),+ => $put:expr) => {$(
+    ($($kind:ty),+ => $put:expr, $edit:expr) => {$(
         impl Keyed for $kind {
             fn config(&mut self) -> &mut Map {
                 &mut self.config
@@ -36,17 +45,21 @@ macro_rules! keyed {
             fn into_put(self) -> impl Serialize {
                 $put(self)
             }
+
+            async fn edit(context: &Context, path: Path) -> Result<()> {
+                $edit(context, path).await
+            }
         }
     )+};
 }
 
-keyed!(backup_target::BackupTarget, network::Network, pool::Pool, project::Project => description_and_keys);
-keyed!(volume::Volume, volume::Snapshot => description_and_keys);
-keyed!(acl::Acl, address_set::AddressSet, balance::Balancer, balance::Forward => std::convert::identity);
-keyed!(peer::Peer, zone::Record, zone::Zone => std::convert::identity);
-keyed!(profile::Profile => profile_put);
+keyed!(backup_target::BackupTarget, network::Network, pool::Pool => description_and_keys, edit_keys::<Self>);
+keyed!(project::Project, volume::Volume, volume::Snapshot => description_and_keys, edit_keys::<Self>);
+keyed!(acl::Acl, address_set::AddressSet, balance::Balancer, balance::Forward => identity, edit_whole::<Self>);
+keyed!(peer::Peer, zone::Record, zone::Zone => identity, edit_whole::<Self>);
+keyed!(profile::Profile => profile_put, edit_profile);
 
-pub(crate) fn profile_put(from: profile::Profile) -> profile::Put {
+fn profile_put(from: profile::Profile) -> profile::Put {
     profile::Put { description: Some(from.description), config: Some(from.config), devices: Some(from.devices) }
 }
 
@@ -57,6 +70,77 @@ fn description_and_keys(mut object: impl Keyed) -> Put {
 #[derive(Debug, Args)]
 pub(crate) struct Name {
     pub(crate) name: String,
+}
+
+#[derive(Debug, Args)]
+#[command(visible_alias = "ls")]
+pub(crate) struct ListArgs {
+    #[command(flatten)]
+    output: Output,
+}
+
+impl ListArgs {
+    /// Prints the objects of a collection, or their table.
+    pub(crate) async fn run<T: DeserializeOwned + Serialize>(
+        self,
+        client: &Client,
+        collection: Path,
+        table: impl FnOnce(&[T]) -> Table,
+    ) -> Result<()> {
+        let objects: Vec<T> = client.get(collection.with("recursion", "1")).await?;
+        self.output.list(&objects, || table(&objects))
+    }
+}
+
+#[derive(Debug, Args)]
+#[command(visible_alias = "mv")]
+pub(crate) struct RenameArgs {
+    name: String,
+    new_name: String,
+}
+
+impl RenameArgs {
+    pub(crate) async fn run(self, client: &Client, path: impl FnOnce(&str) -> Path) -> Result<()> {
+        rename(client, path(&self.name), &self.new_name).await
+    }
+}
+
+/// The commands for one object, which the arguments `A` identify. [`help`] describes them.
+#[derive(Debug, Subcommand)]
+pub(crate) enum Command<A: Args> {
+    Show(A),
+    Edit(A),
+    #[command(flatten)]
+    Key(KeyCommand<A>),
+    #[command(visible_alias = "rm")]
+    Delete(A),
+}
+
+impl<A: Args> Command<A> {
+    /// `label` returns the kind and the name of the object for messages, such as "profile web".
+    pub(crate) async fn run<T: Keyed>(
+        self,
+        context: &Context,
+        path: impl FnOnce(&A) -> Path,
+        label: impl FnOnce(&A) -> String,
+    ) -> Result<()> {
+        match self {
+            Command::Show(object) => show::<T>(&context.client()?, path(&object)).await,
+            Command::Edit(object) => T::edit(context, path(&object)).await,
+            Command::Key(command) => command.run::<T>(&context.client()?, path).await,
+            Command::Delete(object) => delete(context, path(&object), &label(&object)).await,
+        }
+    }
+}
+
+/// Returns the function for `mut_subcommands` that describes a [`Command`]. The `noun` has its article: "a profile".
+pub(crate) fn help(noun: &'static str, delete: &'static str) -> impl Fn(clap::Command) -> clap::Command {
+    move |command| match command.get_name() {
+        "show" => command.about(format!("Print {noun} as YAML")),
+        "edit" => command.about(format!("Edit {noun} as YAML")),
+        "delete" => command.about(delete),
+        _ => command,
+    }
 }
 
 /// `get`, `set` and `unset`, for an object that the arguments `A` identify.
@@ -86,11 +170,11 @@ pub(crate) enum KeyCommand<A: Args> {
 }
 
 impl<A: Args> KeyCommand<A> {
-    pub(crate) async fn run<T: Keyed>(self, client: &Client, path: impl FnOnce(A) -> Path) -> Result<()> {
+    pub(crate) async fn run<T: Keyed>(self, client: &Client, path: impl FnOnce(&A) -> Path) -> Result<()> {
         match self {
-            KeyCommand::Get { object, key } => get::<T>(client, path(object), &key).await,
-            KeyCommand::Set { object, pairs } => set::<T>(client, path(object), &pairs).await,
-            KeyCommand::Unset { object, key } => unset::<T>(client, path(object), &key).await,
+            KeyCommand::Get { object, key } => get::<T>(client, path(&object), &key).await,
+            KeyCommand::Set { object, pairs } => set::<T>(client, path(&object), &pairs).await,
+            KeyCommand::Unset { object, key } => unset::<T>(client, path(&object), &key).await,
         }
     }
 }
@@ -116,7 +200,7 @@ impl Editable {
 }
 
 /// Prints an object as YAML.
-pub(crate) async fn show<T: Keyed>(client: &Client, path: Path) -> Result<()> {
+pub(crate) async fn show<T: DeserializeOwned + Serialize>(client: &Client, path: Path) -> Result<()> {
     output::print(&output::yaml(&client.get::<T>(path).await?)?)
 }
 
@@ -159,13 +243,47 @@ pub(crate) async fn change<T: Keyed>(
     .await
 }
 
-/// Lets the user edit the description and keys of an object.
-pub(crate) async fn edit<T: Keyed>(client: &Client, path: Path, editor: Option<&str>) -> Result<()> {
+/// Renames an object.
+pub(crate) async fn rename(client: &Client, path: Path, new_name: &str) -> Result<()> {
+    Ok(client.apply(Method::POST, path, Some(&Rename { name: new_name.to_owned() })).await?)
+}
+
+/// Deletes an object, and reports that with its `label`, such as "profile web".
+pub(crate) async fn delete(context: &Context, path: Path, label: &str) -> Result<()> {
+    context.client()?.apply(Method::DELETE, path, None::<&()>).await?;
+    context.say(format!("Deleted {label}"))
+}
+
+/// Lets the user edit the `writable` part of an object. Fails if somebody else has changed the object meanwhile.
+pub(crate) async fn edit<T: DeserializeOwned + Serialize, W: DeserializeOwned + Serialize>(
+    context: &Context,
+    path: Path,
+    writable: impl FnOnce(T) -> W,
+) -> Result<()> {
+    let client = context.client()?;
+    let current = client.get_tagged::<T>(path.clone()).await?;
+    let shown = serde_json::to_value(&current.value)?;
+    let wanted = crate::edit::edit(&writable(current.value), &shown, context.editor.as_deref())?;
+    Ok(client.replace(path, &wanted, current.etag.as_deref()).await?)
+}
+
+async fn edit_whole<T: Keyed>(context: &Context, path: Path) -> Result<()> {
+    edit(context, path, identity::<T>).await
+}
+
+async fn edit_profile(context: &Context, path: Path) -> Result<()> {
+    edit(context, path, profile_put).await
+}
+
+/// Lets the user edit the description and keys of an object, and warns if the user changes its location.
+async fn edit_keys<T: Keyed>(context: &Context, path: Path) -> Result<()> {
+    let client = context.client()?;
     let mut current = client.get_tagged::<T>(path.clone()).await?;
     let shown = serde_json::to_value(&current.value)?;
     let description = current.value.description().clone();
     let config = current.value.config().clone();
-    let wanted = crate::edit::edit(&Editable { description, config, location: None }, &shown, editor)?;
+    let editable = Editable { description, config, location: None };
+    let wanted = crate::edit::edit(&editable, &shown, context.editor.as_deref())?;
     if let Some(warning) = wanted.location_warning(&shown) {
         output::note(warning);
     }

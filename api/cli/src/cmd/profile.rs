@@ -9,20 +9,14 @@ use super::put_instance;
 use crate::cmd::object;
 use crate::cmd::{device, state};
 use crate::context::Context;
-use crate::output::Output;
 use crate::retry::retried;
 use crate::table::Table;
 
 #[derive(Debug, Subcommand)]
+#[command(mut_subcommands(object::help("a profile", "Delete a profile")))]
 pub(crate) enum Command {
     /// List profiles
-    #[command(visible_alias = "ls")]
-    List {
-        #[command(flatten)]
-        output: Output,
-    },
-    /// Print a profile as YAML
-    Show { name: String },
+    List(object::ListArgs),
     /// Create a profile; reads YAML from standard input if that is not a terminal
     Create {
         name: String,
@@ -32,16 +26,10 @@ pub(crate) enum Command {
     /// Copy a profile
     #[command(visible_alias = "cp")]
     Copy { name: String, new_name: String },
-    /// Edit a profile as YAML
-    Edit { name: String },
     #[command(flatten)]
-    Key(object::KeyCommand<object::Name>),
+    Object(object::Command<object::Name>),
     /// Rename a profile
-    #[command(visible_alias = "mv")]
-    Rename { name: String, new_name: String },
-    /// Delete a profile
-    #[command(visible_alias = "rm")]
-    Delete { name: String },
+    Rename(object::RenameArgs),
     /// Add a profile to an instance
     Add { instance: String, name: String },
     /// Remove a profile from an instance
@@ -61,26 +49,17 @@ pub(crate) enum Command {
 pub(crate) async fn run(context: &Context, command: Command) -> Result<()> {
     let client = context.client()?;
     match command {
-        Command::List { output } => list(&client, output).await,
-        Command::Show { name } => object::show::<Profile>(&client, path(&name)).await,
+        Command::List(list) => list.run(&client, Path::of("profiles"), table).await,
         Command::Create { name, description } => create(context, &client, name, description).await,
         Command::Copy { name, new_name } => {
             let from = client.object::<Profile>(&name).await?.value;
             let wanted = Profile { name: new_name, used_by: Vec::new(), ..from };
             Ok(client.create::<Profile>(&wanted).await?)
         }
-        Command::Edit { name } => {
-            let current = client.object::<Profile>(&name).await?;
-            let shown = object::profile_put(current.value.clone());
-            let wanted = crate::edit::edit(&shown, &current.value, context.editor.as_deref())?;
-            Ok(client.replace_object::<Profile>(&name, &wanted, current.etag.as_deref()).await?)
+        Command::Object(command) => {
+            command.run::<Profile>(context, |id| path(&id.name), |id| format!("profile {}", id.name)).await
         }
-        Command::Key(command) => command.run::<Profile>(&client, |id| path(&id.name)).await,
-        Command::Rename { name, new_name } => Ok(client.rename::<Profile>(&name, &new_name).await?),
-        Command::Delete { name } => {
-            client.delete::<Profile>(&name).await?;
-            context.say(format!("Deleted profile {name}"))
-        }
+        Command::Rename(rename) => rename.run(&client, path).await,
         Command::Add { instance, name } => {
             assign(&client, &instance, |profiles| {
                 if profiles.contains(&name) {
@@ -111,15 +90,12 @@ pub(crate) async fn run(context: &Context, command: Command) -> Result<()> {
     }
 }
 
-async fn list(client: &Client, output: Output) -> Result<()> {
-    let profiles = client.list::<Profile>().await?;
-    output.list(&profiles, || {
-        let mut table = Table::new(["NAME", "DESCRIPTION", "USED BY"]);
-        for profile in &profiles {
-            table.row([&profile.name, &profile.description, &profile.used_by.len().to_string()]);
-        }
-        table
-    })
+fn table(profiles: &[Profile]) -> Table {
+    let mut table = Table::new(["NAME", "DESCRIPTION", "USED BY"]);
+    for profile in profiles {
+        table.row([&profile.name, &profile.description, &profile.used_by.len().to_string()]);
+    }
+    table
 }
 
 async fn create(context: &Context, client: &Client, name: String, description: Option<String>) -> Result<()> {

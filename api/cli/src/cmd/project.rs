@@ -5,7 +5,7 @@ use basalt_client::{Client, Method, Object, Path};
 use basalt_types::project::Project;
 use clap::Subcommand;
 
-use crate::cmd::object;
+use crate::cmd::object::{self, Keyed};
 use crate::conf::Remotes;
 use crate::context::Context;
 use crate::output::{self, Output};
@@ -15,11 +15,7 @@ use crate::{pairs, terminal};
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
     /// List projects
-    #[command(visible_alias = "ls")]
-    List {
-        #[command(flatten)]
-        output: Output,
-    },
+    List(object::ListArgs),
     /// Print a project as YAML
     Show { name: String },
     /// Print limits and resource usage of a project
@@ -41,8 +37,7 @@ pub(crate) enum Command {
     #[command(flatten)]
     Key(object::KeyCommand<object::Name>),
     /// Rename a project
-    #[command(visible_alias = "mv")]
-    Rename { name: String, new_name: String },
+    Rename(object::RenameArgs),
     /// Delete an empty project
     #[command(visible_alias = "rm")]
     Delete {
@@ -60,7 +55,9 @@ pub(crate) enum Command {
 pub(crate) async fn run(context: &Context, command: Command) -> Result<()> {
     let client = context.client()?;
     match command {
-        Command::List { output } => list(&client, output).await,
+        Command::List(list) => {
+            list.run(&client, Path::of(Project::COLLECTION), |projects| table(projects, client.project())).await
+        }
         Command::Show { name } => object::show::<Project>(&client, Project::path(&name)).await,
         Command::Info { name, output } => info(&client, &name, output).await,
         Command::Create { name, description, config } => {
@@ -73,11 +70,9 @@ pub(crate) async fn run(context: &Context, command: Command) -> Result<()> {
             client.create::<Project>(&wanted).await?;
             context.say(format!("Created project {name}"))
         }
-        Command::Edit { name } => {
-            object::edit::<Project>(&client, Project::path(&name), context.editor.as_deref()).await
-        }
+        Command::Edit { name } => Project::edit(context, Project::path(&name)).await,
         Command::Key(command) => command.run::<Project>(&client, |id| Project::path(&id.name)).await,
-        Command::Rename { name, new_name } => Ok(client.rename::<Project>(&name, &new_name).await?),
+        Command::Rename(rename) => rename.run(&client, Project::path).await,
         Command::Delete { name, force: false } => {
             client.delete::<Project>(&name).await?;
             reset_default_project(context, &name)?;
@@ -98,17 +93,14 @@ pub(crate) async fn run(context: &Context, command: Command) -> Result<()> {
     }
 }
 
-async fn list(client: &Client, output: Output) -> Result<()> {
-    let projects = client.list::<Project>().await?;
-    output.list(&projects, || {
-        let mut table = Table::new(["NAME", "DESCRIPTION", "USED BY"]);
-        for project in &projects {
-            let current = if project.name == client.project() { " (current)" } else { "" };
-            let name = format!("{}{current}", project.name);
-            table.row([&name, &project.description, &project.used_by.len().to_string()]);
-        }
-        table
-    })
+fn table(projects: &[Project], current_project: &str) -> Table {
+    let mut table = Table::new(["NAME", "DESCRIPTION", "USED BY"]);
+    for project in projects {
+        let current = if project.name == current_project { " (current)" } else { "" };
+        let name = format!("{}{current}", project.name);
+        table.row([&name, &project.description, &project.used_by.len().to_string()]);
+    }
+    table
 }
 
 async fn info(client: &Client, name: &str, output: Output) -> Result<()> {

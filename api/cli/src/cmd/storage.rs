@@ -3,12 +3,12 @@
 mod volume;
 
 use anyhow::Result;
-use basalt_client::{Client, Object};
+use basalt_client::{Object, Path};
 use basalt_types::pool::{Pool, Post, Resources};
 use clap::Subcommand;
 use serde::Serialize;
 
-use crate::cmd::object;
+use crate::cmd::object::{self, Keyed};
 use crate::cmd::property::{Key, Pairs};
 use crate::context::Context;
 use crate::output::{self, Output};
@@ -18,11 +18,7 @@ use crate::table::Table;
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
     /// List storage pools
-    #[command(visible_alias = "ls")]
-    List {
-        #[command(flatten)]
-        output: Output,
-    },
+    List(object::ListArgs),
     /// Print a pool as YAML
     Show { name: String },
     /// Print used and total space of a pool on each member
@@ -85,7 +81,7 @@ pub(crate) enum Command {
 pub(crate) async fn run(context: &Context, command: Command) -> Result<()> {
     let client = context.client()?;
     match command {
-        Command::List { output } => list(&client, output).await,
+        Command::List(list) => list.run(&client, Path::of(Pool::COLLECTION), table).await,
         Command::Show { name } => object::show::<Pool>(&client, Pool::path(&name)).await,
         Command::Info { name, target, output } => info(context, &name, target, output).await,
         Command::Create { name, driver, pairs, target, description } => {
@@ -104,7 +100,7 @@ pub(crate) async fn run(context: &Context, command: Command) -> Result<()> {
                 None => format!("Created storage pool {name}"),
             })
         }
-        Command::Edit { name } => object::edit::<Pool>(&client, Pool::path(&name), context.editor.as_deref()).await,
+        Command::Edit { name } => Pool::edit(context, Pool::path(&name)).await,
         Command::Get { name, key, target } => {
             object::get::<Pool>(&client.at(target.as_deref()), Pool::path(&name), &key).await
         }
@@ -112,25 +108,19 @@ pub(crate) async fn run(context: &Context, command: Command) -> Result<()> {
             object::set::<Pool>(&client.at(target.as_deref()), Pool::path(&name), &pairs).await
         }
         Command::Unset { name, key } => object::unset::<Pool>(&client, Pool::path(&name), &key).await,
-        Command::Delete { name } => {
-            client.delete::<Pool>(&name).await?;
-            context.say(format!("Deleted storage pool {name}"))
-        }
+        Command::Delete { name } => object::delete(context, Pool::path(&name), &format!("storage pool {name}")).await,
         Command::Volume(command) => Box::pin(volume::run(context, command)).await,
     }
 }
 
-async fn list(client: &Client, output: Output) -> Result<()> {
-    let pools = client.list::<Pool>().await?;
-    output.list(&pools, || {
-        let mut table = Table::new(["NAME", "DRIVER", "DESCRIPTION", "USED BY", "STATE"]);
-        for pool in &pools {
-            let used = pool.used_by.len().to_string();
-            let state = pool.status.to_uppercase();
-            table.row([&pool.name, &pool.driver, &pool.description, &used, &state]);
-        }
-        table
-    })
+fn table(pools: &[Pool]) -> Table {
+    let mut table = Table::new(["NAME", "DRIVER", "DESCRIPTION", "USED BY", "STATE"]);
+    for pool in pools {
+        let used = pool.used_by.len().to_string();
+        let state = pool.status.to_uppercase();
+        table.row([&pool.name, &pool.driver, &pool.description, &used, &state]);
+    }
+    table
 }
 
 /// Space of a pool on one member.

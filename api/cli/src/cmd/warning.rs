@@ -5,6 +5,7 @@ use basalt_client::{Client, Method, Path};
 use basalt_types::warning::{Put, Warning};
 use clap::Subcommand;
 
+use crate::cmd::object;
 use crate::context::Context;
 use crate::output::{self, Output};
 use crate::table::Table;
@@ -50,7 +51,7 @@ pub(crate) async fn run(context: &Context, command: Command) -> Result<()> {
     let client = context.client()?;
     match command {
         Command::List { all, output } => list(context, &client, all, output).await,
-        Command::Show { uuid } => output::print(&output::yaml(&client.get::<Warning>(path(&uuid)).await?)?),
+        Command::Show { uuid } => object::show::<Warning>(&client, path(&uuid)).await,
         Command::Acknowledge { uuids } => {
             let seen = Put { status: "acknowledged".into() };
             for uuid in uuids {

@@ -3,22 +3,17 @@
 use anyhow::{Result, ensure};
 use basalt_client::{Method, Path};
 use basalt_types::auth::{Group, GroupPut, Permission};
-use basalt_types::network::Rename;
 use clap::{Args, Subcommand};
 
 use super::permission::{describe, parse};
+use crate::cmd::object;
 use crate::context::Context;
-use crate::output::{self, Output};
 use crate::table::Table;
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
     /// List groups
-    #[command(visible_alias = "ls")]
-    List {
-        #[command(flatten)]
-        output: Output,
-    },
+    List(object::ListArgs),
     /// Create a group
     ///
     /// For example: basalt auth group create acme --role operator --project acme
@@ -36,8 +31,7 @@ pub(crate) enum Command {
     /// Edit the description and permissions of a group as YAML
     Edit { name: String },
     /// Rename a group
-    #[command(visible_alias = "mv")]
-    Rename { name: String, new_name: String },
+    Rename(object::RenameArgs),
     /// Delete a group; its members lose its permissions
     #[command(visible_alias = "rm")]
     Delete { name: String },
@@ -67,13 +61,14 @@ fn groups_path() -> Path {
     Path::of("auth/groups")
 }
 
+fn path(name: &str) -> Path {
+    groups_path().segment(name)
+}
+
 pub(super) async fn run(context: &Context, command: Command) -> Result<()> {
     let client = context.client()?;
     match command {
-        Command::List { output } => {
-            let groups: Vec<Group> = client.get(groups_path().with("recursion", "1")).await?;
-            output.list(&groups, || table(&groups))
-        }
+        Command::List(list) => list.run(&client, groups_path(), table).await,
         Command::Create { name, role, description } => {
             let project = context.named_project();
             ensure!(role.is_some() || project.is_none(), "--project needs --role, such as `--role operator`");
@@ -83,35 +78,26 @@ pub(super) async fn run(context: &Context, command: Command) -> Result<()> {
             client.apply(Method::POST, groups_path(), Some(&group)).await?;
             context.say(format!("Created group {}, with {granted}", group.name))
         }
-        Command::Show { name } => {
-            output::print(&output::yaml(&client.get::<Group>(groups_path().segment(&name)).await?)?)
-        }
-        Command::Edit { name } => {
-            let current = client.get_tagged::<Group>(groups_path().segment(&name)).await?;
-            let Group { description, permissions, .. } = current.value.clone();
-            let wanted =
-                crate::edit::edit(&GroupPut { description, permissions }, &current.value, context.editor.as_deref())?;
-            Ok(client.replace(groups_path().segment(&name), &wanted, current.etag.as_deref()).await?)
-        }
-        Command::Rename { name, new_name } => {
-            Ok(client.apply(Method::POST, groups_path().segment(&name), Some(&Rename { name: new_name })).await?)
-        }
-        Command::Delete { name } => {
-            client.apply(Method::DELETE, groups_path().segment(&name), None::<&()>).await?;
-            context.say(format!("Deleted group {name}"))
-        }
+        Command::Show { name } => object::show::<Group>(&client, path(&name)).await,
+        Command::Edit { name } => object::edit(context, path(&name), editable).await,
+        Command::Rename(rename) => rename.run(&client, path).await,
+        Command::Delete { name } => object::delete(context, path(&name), &format!("group {name}")).await,
         Command::Permission(Change::Add(Grant { group, permission })) => {
             let added = GroupPut { permissions: vec![parse(context, &permission)?], ..GroupPut::default() };
-            Ok(client.apply(Method::PATCH, groups_path().segment(&group), Some(&added)).await?)
+            Ok(client.apply(Method::PATCH, path(&group), Some(&added)).await?)
         }
         Command::Permission(Change::Remove(Grant { group, permission })) => {
             let removed = parse(context, &permission)?;
-            let mut current = client.get_tagged::<GroupPut>(groups_path().segment(&group)).await?;
+            let mut current = client.get_tagged::<GroupPut>(path(&group)).await?;
             ensure!(current.value.permissions.contains(&removed), "group {group} does not have {}", describe(&removed));
             current.value.permissions.retain(|permission| *permission != removed);
-            Ok(client.replace(groups_path().segment(&group), &current.value, current.etag.as_deref()).await?)
+            Ok(client.replace(path(&group), &current.value, current.etag.as_deref()).await?)
         }
     }
+}
+
+fn editable(group: Group) -> GroupPut {
+    GroupPut { description: group.description, permissions: group.permissions }
 }
 
 fn table(groups: &[Group]) -> Table {

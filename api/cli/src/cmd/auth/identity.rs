@@ -9,19 +9,16 @@ use clap::{Args, Subcommand};
 use time::OffsetDateTime;
 use time::format_description::well_known::Rfc3339;
 
+use crate::cmd::object;
 use crate::cmd::trust::der_base64;
 use crate::context::Context;
-use crate::output::{self, Output};
+use crate::output;
 use crate::table::Table;
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
     /// List identities
-    #[command(visible_alias = "ls")]
-    List {
-        #[command(flatten)]
-        output: Output,
-    },
+    List(object::ListArgs),
     /// Print your own identity and rights as YAML
     Info,
     /// Print an identity as YAML
@@ -87,21 +84,13 @@ pub(super) async fn run(context: &Context, command: Command) -> Result<()> {
         Ok(client.apply(Method::PATCH, named.path()?, Some(&change)).await?)
     };
     match command {
-        Command::List { output } => {
-            let all: Vec<Identity> = client.get(Path::of("auth/identities").with("recursion", "1")).await?;
-            output.list(&all, || table(&all))
-        }
-        Command::Info => {
-            output::print(&output::yaml(&client.get::<Current>(Path::of("auth/identities/current")).await?)?)
-        }
-        Command::Show(named) => output::print(&output::yaml(&client.get::<Identity>(named.path()?).await?)?),
+        Command::List(list) => list.run(&client, Path::of("auth/identities"), table).await,
+        Command::Info => object::show::<Current>(&client, Path::of("auth/identities/current")).await,
+        Command::Show(named) => object::show::<Identity>(&client, named.path()?).await,
         Command::Create { identity, file, groups } => create(context, &identity, file, groups).await,
         Command::Disable(named) => patch(&named, IdentityPut { disabled: Some(true), ..IdentityPut::default() }).await,
         Command::Enable(named) => patch(&named, IdentityPut { disabled: Some(false), ..IdentityPut::default() }).await,
-        Command::Delete(named) => {
-            client.apply(Method::DELETE, named.path()?, None::<&()>).await?;
-            context.say(format!("Deleted identity {}", named.identity))
-        }
+        Command::Delete(named) => object::delete(context, named.path()?, &format!("identity {}", named.identity)).await,
         Command::Group(Change::Add { named, group }) => {
             patch(&named, IdentityPut { groups: Some(vec![group]), ..IdentityPut::default() }).await
         }

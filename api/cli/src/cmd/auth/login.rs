@@ -5,20 +5,20 @@ use basalt_client::{Method, Path};
 use basalt_types::login::Login;
 use clap::Subcommand;
 
+use crate::cmd::object;
 use crate::context::Context;
-use crate::output::{self, Output};
+use crate::output;
 use crate::table::Table;
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
     /// List your logins
-    #[command(visible_alias = "ls")]
     List {
         /// Include those of all identities that you manage
         #[arg(long)]
         all: bool,
         #[command(flatten)]
-        output: Output,
+        list: object::ListArgs,
     },
     /// End a login, and close its terminals
     End { id: String },
@@ -28,11 +28,7 @@ pub(super) async fn run(context: &Context, command: Command) -> Result<()> {
     let client = context.client()?;
     let logins = Path::of("auth/logins");
     match command {
-        Command::List { all, output } => {
-            let found: Vec<Login> =
-                client.get(logins.with("recursion", "1").with_some("all", all.then_some("true"))).await?;
-            output.list(&found, || table(&found))
-        }
+        Command::List { all, list } => list.run(&client, logins.with_some("all", all.then_some("true")), table).await,
         Command::End { id } => {
             client.apply(Method::DELETE, logins.segment(&id), None::<&()>).await?;
             context.say(format!("Ended login {id}"))

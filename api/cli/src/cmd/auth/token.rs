@@ -1,13 +1,14 @@
 //! `basalt auth token`.
 
 use anyhow::Result;
-use basalt_client::{Method, Path};
+use basalt_client::Path;
 use basalt_types::auth::Identity;
 use basalt_types::login::{ApiToken, ApiTokenPost};
 use clap::Subcommand;
 
+use crate::cmd::object;
 use crate::context::Context;
-use crate::output::{self, Output};
+use crate::output;
 use crate::table::Table;
 
 #[derive(Debug, Subcommand)]
@@ -26,11 +27,7 @@ pub(crate) enum Command {
         subnets: Vec<String>,
     },
     /// List the API tokens that you made or manage
-    #[command(visible_alias = "ls")]
-    List {
-        #[command(flatten)]
-        output: Output,
-    },
+    List(object::ListArgs),
     /// Delete an API token
     #[command(visible_alias = "rm")]
     Delete { name: String },
@@ -48,14 +45,8 @@ pub(super) async fn run(context: &Context, command: Command) -> Result<()> {
             output::note(format!("Token {name} (groups: {groups}; expires: {expiry}). It is not shown again:"));
             output::line(token)
         }
-        Command::List { output } => {
-            let all: Vec<Identity> = client.get(tokens.with("recursion", "1")).await?;
-            output.list(&all, || table(&all))
-        }
-        Command::Delete { name } => {
-            client.apply(Method::DELETE, tokens.segment(&name), None::<&()>).await?;
-            context.say(format!("Deleted token {name}"))
-        }
+        Command::List(list) => list.run(&client, tokens, table).await,
+        Command::Delete { name } => object::delete(context, tokens.segment(&name), &format!("token {name}")).await,
     }
 }
 

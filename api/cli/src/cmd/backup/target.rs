@@ -12,6 +12,8 @@ use crate::pairs;
 use crate::table::Table;
 
 #[derive(Debug, Subcommand)]
+#[command(mut_subcommands(object::help("a target", "Remove an unused target; its backups are kept")))]
+#[command(mut_subcommand("show", |show| show.about("Print a target as YAML, with the latest backup results")))]
 pub(crate) enum Command {
     /// List backup targets
     #[command(visible_alias = "ls")]
@@ -19,8 +21,6 @@ pub(crate) enum Command {
         #[command(flatten)]
         output: Output,
     },
-    /// Print a target as YAML, with the latest backup results
-    Show { name: String },
     /// Create a target, or reuse one with existing backups
     ///
     /// Its key is in /etc/basalt/backup/NAME.key on each member: see `basalt backup key`. For an
@@ -49,31 +49,22 @@ pub(crate) enum Command {
         #[arg(long, default_value = "")]
         description: String,
     },
-    /// Edit a target as YAML
-    Edit { name: String },
     #[command(flatten)]
-    Key(object::KeyCommand<object::Name>),
-    /// Remove an unused target; its backups are kept
-    #[command(visible_alias = "rm")]
-    Delete { name: String },
+    Object(object::Command<object::Name>),
 }
 
 pub(crate) async fn run(context: &Context, command: Command) -> Result<()> {
     let client = context.client()?;
-    let path = BackupTarget::path;
     match command {
         Command::List { output } => list(&client, output).await,
-        Command::Show { name } => object::show::<BackupTarget>(&client, path(&name)).await,
         Command::Create { name, driver, pairs, target, description } => {
             let wanted = Post { name: name.clone(), description, driver, config: pairs::map(&pairs)? };
             client.at(target.as_deref()).create::<BackupTarget>(&wanted).await?;
             context.say(format!("Created backup target {name}"))
         }
-        Command::Edit { name } => object::edit::<BackupTarget>(&client, path(&name), context.editor.as_deref()).await,
-        Command::Key(command) => command.run::<BackupTarget>(&client, |id| path(&id.name)).await,
-        Command::Delete { name } => {
-            client.delete::<BackupTarget>(&name).await?;
-            context.say(format!("Deleted backup target {name}"))
+        Command::Object(command) => {
+            let label = |id: &object::Name| format!("backup target {}", id.name);
+            command.run::<BackupTarget>(context, |id| BackupTarget::path(&id.name), label).await
         }
     }
 }

@@ -1,24 +1,19 @@
 //! `basalt cluster group`: groups of members.
 
 use anyhow::Result;
-use basalt_client::{Method, Path};
+use basalt_client::Path;
 use basalt_types::cluster::{Group, GroupPut};
-use basalt_types::network::Rename;
 use clap::Subcommand;
 
 use super::change;
+use crate::cmd::object;
 use crate::context::Context;
-use crate::output::{self, Output};
 use crate::table::Table;
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
     /// List groups
-    #[command(visible_alias = "ls")]
-    List {
-        #[command(flatten)]
-        output: Output,
-    },
+    List(object::ListArgs),
     /// Create a group
     Create {
         name: String,
@@ -30,8 +25,7 @@ pub(crate) enum Command {
     /// Edit a group as YAML
     Edit { name: String },
     /// Rename a group
-    #[command(visible_alias = "mv")]
-    Rename { name: String, new_name: String },
+    Rename(object::RenameArgs),
     /// Delete a group
     #[command(visible_alias = "rm")]
     Delete { name: String },
@@ -48,40 +42,22 @@ pub(crate) enum Command {
     },
 }
 
+fn path(name: &str) -> Path {
+    Path::of("cluster/groups").segment(name)
+}
+
 pub(super) async fn run(context: &Context, command: Command) -> Result<()> {
     let client = context.client()?;
     match command {
-        Command::List { output } => {
-            let groups = client.groups().await?;
-            output.list(&groups, || {
-                let mut table = Table::new(["NAME", "DESCRIPTION", "MEMBERS"]);
-                for group in &groups {
-                    table.row([&group.name, &group.description, &group.members.join("\n")]);
-                }
-                table
-            })
-        }
+        Command::List(list) => list.run(&client, Path::of("cluster/groups"), table).await,
         Command::Create { name, description } => {
             client.create_group(&Group { name: name.clone(), description, ..Group::default() }).await?;
             context.say(format!("Created group {name}"))
         }
-        Command::Show { name } => output::print(&output::yaml(&client.group(&name).await?.value)?),
-        Command::Edit { name } => {
-            let current = client.group(&name).await?;
-            let group = current.value.clone();
-            let editable =
-                GroupPut { description: Some(group.description), members: Some(group.members), config: group.config };
-            let wanted = crate::edit::edit(&editable, &current.value, context.editor.as_deref())?;
-            Ok(client.replace_group(&name, &wanted, current.etag.as_deref()).await?)
-        }
-        Command::Rename { name, new_name } => {
-            let path = Path::of("cluster/groups").segment(&name);
-            Ok(client.apply(Method::POST, path, Some(&Rename { name: new_name })).await?)
-        }
-        Command::Delete { name } => {
-            client.delete_group(&name).await?;
-            context.say(format!("Deleted group {name}"))
-        }
+        Command::Show { name } => object::show::<Group>(&client, path(&name)).await,
+        Command::Edit { name } => object::edit(context, path(&name), editable).await,
+        Command::Rename(rename) => rename.run(&client, path).await,
+        Command::Delete { name } => object::delete(context, path(&name), &format!("group {name}")).await,
         Command::Add { member, group } => {
             change(context, &member, |member| {
                 if !member.groups.contains(&group) {
@@ -98,4 +74,16 @@ pub(super) async fn run(context: &Context, command: Command) -> Result<()> {
             change(context, &member, |member| member.groups = groups).await
         }
     }
+}
+
+fn editable(group: Group) -> GroupPut {
+    GroupPut { description: Some(group.description), members: Some(group.members), config: group.config }
+}
+
+fn table(groups: &[Group]) -> Table {
+    let mut table = Table::new(["NAME", "DESCRIPTION", "MEMBERS"]);
+    for group in groups {
+        table.row([&group.name, &group.description, &group.members.join("\n")]);
+    }
+    table
 }

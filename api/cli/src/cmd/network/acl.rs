@@ -1,29 +1,23 @@
 //! `basalt network acl`.
 
 use anyhow::{Result, bail};
-use basalt_client::{Client, Method, Path};
+use basalt_client::Path;
 use basalt_types::Map;
 use basalt_types::acl::{Acl, Rule};
-use basalt_types::network::Rename;
 use clap::{Subcommand, ValueEnum};
 
 use super::resource;
 use crate::cmd::object;
 use crate::context::Context;
-use crate::output::{self, Output};
+use crate::output;
 use crate::pairs;
 use crate::table::Table;
 
 #[derive(Debug, Subcommand)]
+#[command(mut_subcommands(object::help("an access control list", "Delete an unused access control list")))]
 pub(crate) enum Command {
     /// List access control lists
-    #[command(visible_alias = "ls")]
-    List {
-        #[command(flatten)]
-        output: Output,
-    },
-    /// Print an access control list as YAML
-    Show { name: String },
+    List(object::ListArgs),
     /// Create an access control list, from YAML on standard input or without rules
     Create {
         name: String,
@@ -32,16 +26,10 @@ pub(crate) enum Command {
         #[arg(long, default_value = "")]
         description: String,
     },
-    /// Edit an access control list as YAML
-    Edit { name: String },
     #[command(flatten)]
-    Key(object::KeyCommand<object::Name>),
+    Object(object::Command<object::Name>),
     /// Rename an unused access control list
-    #[command(visible_alias = "mv")]
-    Rename { name: String, new_name: String },
-    /// Delete an unused access control list
-    #[command(visible_alias = "rm")]
-    Delete { name: String },
+    Rename(object::RenameArgs),
     /// Print the log of packets that matched rules with state=logged
     #[command(visible_alias = "show-log")]
     Log { name: String },
@@ -93,22 +81,16 @@ fn path(name: &str) -> Path {
 pub(super) async fn run(context: &Context, command: Command) -> Result<()> {
     let client = context.client()?;
     match command {
-        Command::List { output } => list(&client, output).await,
-        Command::Show { name } => object::show::<Acl>(&client, path(&name)).await,
+        Command::List(list) => list.run(&client, Path::of("network-acls"), table).await,
         Command::Create { name, pairs, description } => {
             let acl = Acl { name: name.clone(), ..resource::new_object(&pairs, description)? };
             resource::create(&client, Path::of("network-acls"), &acl).await?;
             context.say(format!("Created network ACL {name}"))
         }
-        Command::Edit { name } => resource::edit::<Acl>(&client, path(&name), context.editor.as_deref()).await,
-        Command::Key(command) => command.run::<Acl>(&client, |id| path(&id.name)).await,
-        Command::Rename { name, new_name } => {
-            Ok(client.apply(Method::POST, path(&name), Some(&Rename { name: new_name })).await?)
+        Command::Object(command) => {
+            command.run::<Acl>(context, |id| path(&id.name), |id| format!("network ACL {}", id.name)).await
         }
-        Command::Delete { name } => {
-            resource::delete(&client, path(&name)).await?;
-            context.say(format!("Deleted network ACL {name}"))
-        }
+        Command::Rename(rename) => rename.run(&client, path).await,
         Command::Log { name } => {
             let log = client.get_bytes(path(&name).segment("log")).await?;
             output::print(&String::from_utf8_lossy(&log))
@@ -128,15 +110,12 @@ pub(super) async fn run(context: &Context, command: Command) -> Result<()> {
     }
 }
 
-async fn list(client: &Client, output: Output) -> Result<()> {
-    let acls: Vec<Acl> = client.get(Path::of("network-acls").with("recursion", "1")).await?;
-    output.list(&acls, || {
-        let mut table = Table::new(["NAME", "DESCRIPTION", "USED BY"]);
-        for acl in &acls {
-            table.row([&acl.name, &acl.description, &acl.used_by.len().to_string()]);
-        }
-        table
-    })
+fn table(acls: &[Acl]) -> Table {
+    let mut table = Table::new(["NAME", "DESCRIPTION", "USED BY"]);
+    for acl in acls {
+        table.row([&acl.name, &acl.description, &acl.used_by.len().to_string()]);
+    }
+    table
 }
 
 /// The fields of a rule by name.

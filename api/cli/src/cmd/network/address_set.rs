@@ -1,27 +1,20 @@
 //! `basalt network address-set`.
 
 use anyhow::{Result, bail};
-use basalt_client::{Client, Method, Path};
+use basalt_client::Path;
 use basalt_types::address_set::AddressSet;
-use basalt_types::network::Rename;
 use clap::Subcommand;
 
 use super::resource;
 use crate::cmd::object;
 use crate::context::Context;
-use crate::output::Output;
 use crate::table::Table;
 
 #[derive(Debug, Subcommand)]
+#[command(mut_subcommands(object::help("an address set", "Delete an unused address set")))]
 pub(crate) enum Command {
     /// List address sets
-    #[command(visible_alias = "ls")]
-    List {
-        #[command(flatten)]
-        output: Output,
-    },
-    /// Print an address set as YAML
-    Show { name: String },
+    List(object::ListArgs),
     /// Create an address set, from YAML on standard input or without addresses
     Create {
         name: String,
@@ -30,16 +23,10 @@ pub(crate) enum Command {
         #[arg(long, default_value = "")]
         description: String,
     },
-    /// Edit an address set as YAML
-    Edit { name: String },
     #[command(flatten)]
-    Key(object::KeyCommand<object::Name>),
+    Object(object::Command<object::Name>),
     /// Rename an unused address set
-    #[command(visible_alias = "mv")]
-    Rename { name: String, new_name: String },
-    /// Delete an unused address set
-    #[command(visible_alias = "rm")]
-    Delete { name: String },
+    Rename(object::RenameArgs),
     /// Add addresses and subnets, such as 192.0.2.9 2001:db8::/32
     Add {
         name: String,
@@ -61,22 +48,18 @@ fn path(name: &str) -> Path {
 pub(super) async fn run(context: &Context, command: Command) -> Result<()> {
     let client = context.client()?;
     match command {
-        Command::List { output } => list(&client, output).await,
-        Command::Show { name } => object::show::<AddressSet>(&client, path(&name)).await,
+        Command::List(list) => list.run(&client, Path::of("network-address-sets"), table).await,
         Command::Create { name, pairs, description } => {
             let wanted = AddressSet { name: name.clone(), ..resource::new_object(&pairs, description)? };
             resource::create(&client, Path::of("network-address-sets"), &wanted).await?;
             context.say(format!("Created network address set {name}"))
         }
-        Command::Edit { name } => resource::edit::<AddressSet>(&client, path(&name), context.editor.as_deref()).await,
-        Command::Key(command) => command.run::<AddressSet>(&client, |id| path(&id.name)).await,
-        Command::Rename { name, new_name } => {
-            Ok(client.apply(Method::POST, path(&name), Some(&Rename { name: new_name })).await?)
+        Command::Object(command) => {
+            command
+                .run::<AddressSet>(context, |id| path(&id.name), |id| format!("network address set {}", id.name))
+                .await
         }
-        Command::Delete { name } => {
-            resource::delete(&client, path(&name)).await?;
-            context.say(format!("Deleted network address set {name}"))
-        }
+        Command::Rename(rename) => rename.run(&client, path).await,
         Command::Add { name, addresses } => {
             object::change::<AddressSet>(&client, path(&name), |set| {
                 set.addresses.extend(addresses);
@@ -98,16 +81,13 @@ fn remove(set: &mut AddressSet, addresses: &[String]) -> Result<()> {
     Ok(())
 }
 
-async fn list(client: &Client, output: Output) -> Result<()> {
-    let sets: Vec<AddressSet> = client.get(Path::of("network-address-sets").with("recursion", "1")).await?;
-    output.list(&sets, || {
-        let mut table = Table::new(["NAME", "DESCRIPTION", "ADDRESSES", "USED BY"]);
-        for set in &sets {
-            let used = set.used_by.len().to_string();
-            table.row([&set.name, &set.description, &set.addresses.join("\n"), &used]);
-        }
-        table
-    })
+fn table(sets: &[AddressSet]) -> Table {
+    let mut table = Table::new(["NAME", "DESCRIPTION", "ADDRESSES", "USED BY"]);
+    for set in sets {
+        let used = set.used_by.len().to_string();
+        table.row([&set.name, &set.description, &set.addresses.join("\n"), &used]);
+    }
+    table
 }
 
 #[cfg(test)]

@@ -8,20 +8,17 @@ use clap::Subcommand;
 use super::resource;
 use crate::cmd::object;
 use crate::context::Context;
-use crate::output::Output;
 use crate::table::Table;
 
 #[derive(Debug, Subcommand)]
+#[command(mut_subcommands(object::help("a load balancer", "Delete a load balancer")))]
 pub(crate) enum Command {
     /// List load balancers of a network
-    #[command(visible_alias = "ls")]
     List {
         network: String,
         #[command(flatten)]
-        output: Output,
+        list: object::ListArgs,
     },
-    /// Print a load balancer as YAML
-    Show { network: String, listen_address: String },
     /// Print the health of the backends
     Info { network: String, listen_address: String },
     /// Create a load balancer on an external address
@@ -33,13 +30,8 @@ pub(crate) enum Command {
         #[arg(long, default_value = "")]
         description: String,
     },
-    /// Edit a load balancer as YAML
-    Edit { network: String, listen_address: String },
     #[command(flatten)]
-    Key(object::KeyCommand<resource::Listener>),
-    /// Delete a load balancer
-    #[command(visible_alias = "rm")]
-    Delete { network: String, listen_address: String },
+    Object(object::Command<resource::Listener>),
     /// Manage the backends of a load balancer
     #[command(subcommand)]
     Backend(BackendCommand),
@@ -92,9 +84,8 @@ fn path(network: &str, listen: &str) -> Path {
 pub(super) async fn run(context: &Context, command: Command) -> Result<()> {
     let client = context.client()?;
     match command {
-        Command::List { network, output } => list(&client, &network, output).await,
-        Command::Show { network, listen_address } => {
-            object::show::<Balancer>(&client, path(&network, &listen_address)).await
+        Command::List { network, list } => {
+            list.run(&client, resource::collection_path(&network, "load-balancers"), table).await
         }
         Command::Info { network, listen_address } => info(context, &client, path(&network, &listen_address)).await,
         Command::Create { network, listen_address, pairs, description } => {
@@ -103,13 +94,9 @@ pub(super) async fn run(context: &Context, command: Command) -> Result<()> {
             resource::create(&client, resource::collection_path(&network, "load-balancers"), &wanted).await?;
             context.say(format!("Created load balancer {listen}"))
         }
-        Command::Edit { network, listen_address } => {
-            resource::edit::<Balancer>(&client, path(&network, &listen_address), context.editor.as_deref()).await
-        }
-        Command::Key(command) => command.run::<Balancer>(&client, |id| path(&id.network, &id.listen_address)).await,
-        Command::Delete { network, listen_address } => {
-            resource::delete(&client, path(&network, &listen_address)).await?;
-            context.say(format!("Deleted load balancer {listen_address}"))
+        Command::Object(command) => {
+            let label = |id: &resource::Listener| format!("load balancer {}", id.listen_address);
+            command.run::<Balancer>(context, |id| path(&id.network, &id.listen_address), label).await
         }
         Command::Backend(command) => backend(&client, command).await,
         Command::Port(command) => port(&client, command).await,
@@ -174,16 +161,12 @@ async fn port(client: &Client, command: PortCommand) -> Result<()> {
     }
 }
 
-async fn list(client: &Client, network: &str, output: Output) -> Result<()> {
-    let balancers: Vec<Balancer> =
-        client.get(resource::collection_path(network, "load-balancers").with("recursion", "1")).await?;
-    output.list(&balancers, || {
-        let mut table = Table::new(["LISTEN ADDRESS", "DESCRIPTION", "BACKENDS", "PORTS"]);
-        for b in &balancers {
-            let backends = b.backends.len().to_string();
-            let ports = b.ports.len().to_string();
-            table.row([&b.listen_address, &b.description, &backends, &ports]);
-        }
-        table
-    })
+fn table(balancers: &[Balancer]) -> Table {
+    let mut table = Table::new(["LISTEN ADDRESS", "DESCRIPTION", "BACKENDS", "PORTS"]);
+    for b in balancers {
+        let backends = b.backends.len().to_string();
+        let ports = b.ports.len().to_string();
+        table.row([&b.listen_address, &b.description, &backends, &ports]);
+    }
+    table
 }

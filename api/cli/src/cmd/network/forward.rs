@@ -8,20 +8,17 @@ use clap::Subcommand;
 use super::resource;
 use crate::cmd::object;
 use crate::context::Context;
-use crate::output::Output;
 use crate::table::Table;
 
 #[derive(Debug, Subcommand)]
+#[command(mut_subcommands(object::help("a forward", "Delete a forward")))]
 pub(crate) enum Command {
     /// List forwards of a network
-    #[command(visible_alias = "ls")]
     List {
         network: String,
         #[command(flatten)]
-        output: Output,
+        list: object::ListArgs,
     },
-    /// Print a forward as YAML
-    Show { network: String, listen_address: String },
     /// Create a forward for an external address; target_address=ADDRESS receives traffic for all other ports
     Create {
         network: String,
@@ -31,13 +28,8 @@ pub(crate) enum Command {
         #[arg(long, default_value = "")]
         description: String,
     },
-    /// Edit a forward as YAML
-    Edit { network: String, listen_address: String },
     #[command(flatten)]
-    Key(object::KeyCommand<resource::Listener>),
-    /// Delete a forward
-    #[command(visible_alias = "rm")]
-    Delete { network: String, listen_address: String },
+    Object(object::Command<resource::Listener>),
     /// Manage the ports of a forward
     #[command(subcommand)]
     Port(PortCommand),
@@ -71,9 +63,8 @@ fn path(network: &str, listen: &str) -> Path {
 pub(super) async fn run(context: &Context, command: Command) -> Result<()> {
     let client = context.client()?;
     match command {
-        Command::List { network, output } => list(&client, &network, output).await,
-        Command::Show { network, listen_address } => {
-            object::show::<Forward>(&client, path(&network, &listen_address)).await
+        Command::List { network, list } => {
+            list.run(&client, resource::collection_path(&network, "forwards"), table).await
         }
         Command::Create { network, listen_address, pairs, description } => {
             let listen = listen_address.clone();
@@ -81,13 +72,9 @@ pub(super) async fn run(context: &Context, command: Command) -> Result<()> {
             resource::create(&client, resource::collection_path(&network, "forwards"), &wanted).await?;
             context.say(format!("Created forward {listen}"))
         }
-        Command::Edit { network, listen_address } => {
-            resource::edit::<Forward>(&client, path(&network, &listen_address), context.editor.as_deref()).await
-        }
-        Command::Key(command) => command.run::<Forward>(&client, |id| path(&id.network, &id.listen_address)).await,
-        Command::Delete { network, listen_address } => {
-            resource::delete(&client, path(&network, &listen_address)).await?;
-            context.say(format!("Deleted forward {listen_address}"))
+        Command::Object(command) => {
+            let label = |id: &resource::Listener| format!("forward {}", id.listen_address);
+            command.run::<Forward>(context, |id| path(&id.network, &id.listen_address), label).await
         }
         Command::Port(command) => port(&client, command).await,
     }
@@ -122,15 +109,11 @@ async fn port(client: &Client, command: PortCommand) -> Result<()> {
     }
 }
 
-async fn list(client: &Client, network: &str, output: Output) -> Result<()> {
-    let forwards: Vec<Forward> =
-        client.get(resource::collection_path(network, "forwards").with("recursion", "1")).await?;
-    output.list(&forwards, || {
-        let mut table = Table::new(["LISTEN ADDRESS", "DESCRIPTION", "DEFAULT TARGET ADDRESS", "PORTS"]);
-        for forward in &forwards {
-            let target = forward.config.get("target_address").map_or("", String::as_str);
-            table.row([&forward.listen_address, &forward.description, target, &forward.ports.len().to_string()]);
-        }
-        table
-    })
+fn table(forwards: &[Forward]) -> Table {
+    let mut table = Table::new(["LISTEN ADDRESS", "DESCRIPTION", "DEFAULT TARGET ADDRESS", "PORTS"]);
+    for forward in forwards {
+        let target = forward.config.get("target_address").map_or("", String::as_str);
+        table.row([&forward.listen_address, &forward.description, target, &forward.ports.len().to_string()]);
+    }
+    table
 }

@@ -1,27 +1,24 @@
 //! `basalt network peer`.
 
 use anyhow::Result;
-use basalt_client::{Client, Path};
+use basalt_client::Path;
 use basalt_types::peer::Peer;
 use clap::Subcommand;
 
 use super::resource;
 use crate::cmd::object;
 use crate::context::Context;
-use crate::output::Output;
 use crate::table::Table;
 
 #[derive(Debug, Subcommand)]
+#[command(mut_subcommands(object::help("a peering", "Delete one side of a peering")))]
 pub(crate) enum Command {
     /// List peerings of a network
-    #[command(visible_alias = "ls")]
     List {
         network: String,
         #[command(flatten)]
-        output: Output,
+        list: object::ListArgs,
     },
-    /// Print a peering as YAML
-    Show { network: String, name: String },
     /// Create one side of a peering; traffic flows once both sides exist
     Create {
         network: String,
@@ -34,13 +31,8 @@ pub(crate) enum Command {
         #[arg(long, default_value = "")]
         description: String,
     },
-    /// Edit a peering as YAML
-    Edit { network: String, name: String },
     #[command(flatten)]
-    Key(object::KeyCommand<PeerName>),
-    /// Delete one side of a peering
-    #[command(visible_alias = "rm")]
-    Delete { network: String, name: String },
+    Object(object::Command<PeerName>),
 }
 
 #[derive(Debug, clap::Args)]
@@ -56,8 +48,7 @@ fn path(network: &str, name: &str) -> Path {
 pub(super) async fn run(context: &Context, command: Command) -> Result<()> {
     let client = context.client()?;
     match command {
-        Command::List { network, output } => list(&client, &network, output).await,
-        Command::Show { network, name } => object::show::<Peer>(&client, path(&network, &name)).await,
+        Command::List { network, list } => list.run(&client, resource::collection_path(&network, "peers"), table).await,
         Command::Create { network, name, target, pairs, description } => {
             let (target_project, target_network) = target.split_once('/').unwrap_or(("", target.as_str()));
             let wanted = Peer {
@@ -70,25 +61,17 @@ pub(super) async fn run(context: &Context, command: Command) -> Result<()> {
             let created: Peer = client.get(path(&network, &name)).await?;
             context.say(format!("Peering {name} is {}", created.status.to_lowercase()))
         }
-        Command::Edit { network, name } => {
-            resource::edit::<Peer>(&client, path(&network, &name), context.editor.as_deref()).await
-        }
-        Command::Key(command) => command.run::<Peer>(&client, |id| path(&id.network, &id.name)).await,
-        Command::Delete { network, name } => {
-            resource::delete(&client, path(&network, &name)).await?;
-            context.say(format!("Deleted peering {name}"))
+        Command::Object(command) => {
+            command.run::<Peer>(context, |id| path(&id.network, &id.name), |id| format!("peering {}", id.name)).await
         }
     }
 }
 
-async fn list(client: &Client, network: &str, output: Output) -> Result<()> {
-    let peers: Vec<Peer> = client.get(resource::collection_path(network, "peers").with("recursion", "1")).await?;
-    output.list(&peers, || {
-        let mut table = Table::new(["NAME", "DESCRIPTION", "PEER", "STATE"]);
-        for peer in &peers {
-            let target = format!("{}/{}", peer.target_project, peer.target_network);
-            table.row([&peer.name, &peer.description, &target, &peer.status.to_uppercase()]);
-        }
-        table
-    })
+fn table(peers: &[Peer]) -> Table {
+    let mut table = Table::new(["NAME", "DESCRIPTION", "PEER", "STATE"]);
+    for peer in peers {
+        let target = format!("{}/{}", peer.target_project, peer.target_network);
+        table.row([&peer.name, &peer.description, &target, &peer.status.to_uppercase()]);
+    }
+    table
 }

@@ -1,5 +1,4 @@
-//! Shared commands of access control lists, address sets, forwards, load balancers, peerings and zones, which are read,
-//! changed and written back as a whole.
+//! Shared arguments, paths and `create` of access control lists, address sets, forwards, load balancers, peerings and zones.
 
 use anyhow::Result;
 use basalt_client::{Client, Path};
@@ -18,18 +17,6 @@ pub(crate) struct Listener {
 /// Path of a collection below a network.
 pub(super) fn collection_path(network: &str, collection: &str) -> Path {
     Path::of("networks").segment(network).segment(collection)
-}
-
-/// Lets the user edit an object as YAML. Fails if it was changed by somebody else in the meantime.
-pub(super) async fn edit<T: Keyed + Default>(client: &Client, path: Path, editor: Option<&str>) -> Result<()> {
-    let current = client.get_tagged::<T>(path.clone()).await?;
-    let wanted: T = crate::edit::edit(&current.value, &current.value, editor)?;
-    Ok(client.replace(path, &wanted, current.etag.as_deref()).await?)
-}
-
-/// Deletes an object.
-pub(super) async fn delete(client: &Client, path: Path) -> Result<()> {
-    Ok(client.apply(basalt_client::Method::DELETE, path, None::<&()>).await?)
 }
 
 /// Builds a new object from the YAML on standard input, if any, and from arguments, which take precedence.

@@ -17,12 +17,12 @@ mod snapshot;
 use std::str::FromStr;
 
 use anyhow::{Result, bail};
-use basalt_client::{Method, Path};
-use basalt_types::volume::{Change, Snapshot, Volume};
+use basalt_client::Path;
+use basalt_types::volume::{Snapshot, Volume};
 use clap::{Args, Subcommand};
 
 use crate::cmd::device::{self, Owner};
-use crate::cmd::object;
+use crate::cmd::object::{self, Keyed};
 use crate::cmd::property::{Key, Pairs};
 use crate::context::Context;
 
@@ -205,10 +205,8 @@ pub(crate) async fn run(context: &Context, command: Command) -> Result<()> {
         Command::AttachProfile(args) => attach::attach(&client, args, Owner::Profile).await,
         Command::Detach(args) => attach::detach(&client, args, Owner::Instance).await,
         Command::DetachProfile(args) => attach::detach(&client, args, Owner::Profile).await,
-        Command::Edit(chosen) if chosen.is_snapshot() => {
-            snapshot::edit(&client, chosen.path(), context.editor.as_deref()).await
-        }
-        Command::Edit(chosen) => object::edit::<Volume>(&client, chosen.path(), context.editor.as_deref()).await,
+        Command::Edit(chosen) if chosen.is_snapshot() => object::edit(context, chosen.path(), snapshot::editable).await,
+        Command::Edit(chosen) => Volume::edit(context, chosen.path()).await,
         Command::Get { chosen, key } if chosen.is_snapshot() => {
             object::get::<Snapshot>(&client, chosen.path(), &key).await
         }
@@ -227,16 +225,15 @@ pub(crate) async fn run(context: &Context, command: Command) -> Result<()> {
             refuse_snapshot(&chosen)?;
             object::unset::<Volume>(&client, chosen.path(), &key).await
         }
-        Command::Rename { of, new_name } => {
-            let wanted = Change { name: new_name, ..Change::default() };
-            Ok(client.apply(Method::POST, of.path(), Some(&wanted)).await?)
-        }
+        Command::Rename { of, new_name } => object::rename(&client, of.path(), &new_name).await,
         Command::Copy(args) => copy::copy(context, &client, args).await,
         Command::Move(args) => copy::relocate(context, &client, args).await,
         Command::Delete(chosen) => {
-            client.apply(Method::DELETE, chosen.path(), None::<&()>).await?;
-            let what = if chosen.is_snapshot() { "snapshot" } else { "storage volume" };
-            context.say(format!("Deleted {what} {}", chosen.volume.snapshot.unwrap_or(chosen.volume.volume)))
+            let label = match &chosen.volume.snapshot {
+                Some(snapshot) => format!("snapshot {snapshot}"),
+                None => format!("storage volume {}", chosen.volume.volume),
+            };
+            object::delete(context, chosen.path(), &label).await
         }
         Command::Snapshot(command) => Box::pin(snapshot::run(context, &client, command)).await,
         Command::File(command) => Box::pin(file::run(context, &client, command)).await,

@@ -1,7 +1,7 @@
 //! `basalt network zone record`.
 
 use anyhow::{Result, bail};
-use basalt_client::{Client, Path};
+use basalt_client::Path;
 use basalt_types::zone::{Entry, Record};
 use clap::Subcommand;
 
@@ -9,20 +9,17 @@ use crate::cmd::network::resource;
 use crate::cmd::object;
 use crate::context::Context;
 use crate::number::number;
-use crate::output::Output;
 use crate::table::Table;
 
 #[derive(Debug, Subcommand)]
+#[command(mut_subcommands(object::help("a record", "Delete a record")))]
 pub(crate) enum Command {
     /// List records of a zone
-    #[command(visible_alias = "ls")]
     List {
         zone: String,
         #[command(flatten)]
-        output: Output,
+        list: object::ListArgs,
     },
-    /// Print a record as YAML
-    Show { zone: String, record: String },
     /// Create a record, from YAML on standard input or without entries; @ stands for the zone itself
     Create {
         zone: String,
@@ -32,13 +29,8 @@ pub(crate) enum Command {
         #[arg(long, default_value = "")]
         description: String,
     },
-    /// Edit a record as YAML
-    Edit { zone: String, record: String },
     #[command(flatten)]
-    Key(object::KeyCommand<RecordName>),
-    /// Delete a record
-    #[command(visible_alias = "rm")]
-    Delete { zone: String, record: String },
+    Object(object::Command<RecordName>),
     /// Manage the entries of a record
     #[command(subcommand)]
     Entry(EntryCommand),
@@ -85,20 +77,15 @@ fn path(zone: &str, record: &str) -> Path {
 pub(super) async fn run(context: &Context, command: Command) -> Result<()> {
     let client = context.client()?;
     match command {
-        Command::List { zone, output } => list(&client, &zone, output).await,
-        Command::Show { zone, record } => object::show::<Record>(&client, path(&zone, &record)).await,
+        Command::List { zone, list } => list.run(&client, records_path(&zone), table).await,
         Command::Create { zone, record, pairs, description } => {
             let wanted = Record { name: record.clone(), ..resource::new_object(&pairs, description)? };
             resource::create(&client, records_path(&zone), &wanted).await?;
             context.say(format!("Created record {record} of network zone {zone}"))
         }
-        Command::Edit { zone, record } => {
-            resource::edit::<Record>(&client, path(&zone, &record), context.editor.as_deref()).await
-        }
-        Command::Key(command) => command.run::<Record>(&client, |id| path(&id.zone, &id.record)).await,
-        Command::Delete { zone, record } => {
-            resource::delete(&client, path(&zone, &record)).await?;
-            context.say(format!("Deleted record {record} of network zone {zone}"))
+        Command::Object(command) => {
+            let label = |id: &RecordName| format!("record {} of network zone {}", id.record, id.zone);
+            command.run::<Record>(context, |id| path(&id.zone, &id.record), label).await
         }
         Command::Entry(EntryCommand::Add { zone, record, kind, value, ttl }) => {
             object::change::<Record>(&client, path(&zone, &record), |record| {
@@ -119,16 +106,13 @@ fn remove(record: &mut Record, kind: &str, value: &str) -> Result<()> {
     if record.entries.len() == before { bail!("no entry matches") } else { Ok(()) }
 }
 
-async fn list(client: &Client, zone: &str, output: Output) -> Result<()> {
-    let records: Vec<Record> = client.get(records_path(zone).with("recursion", "1")).await?;
-    output.list(&records, || {
-        let mut table = Table::new(["NAME", "DESCRIPTION", "ENTRIES"]);
-        for record in &records {
-            let entries = record.entries.iter().map(|entry| format!("{} {}", entry.kind, entry.value));
-            table.row([&record.name, &record.description, &entries.collect::<Vec<_>>().join("\n")]);
-        }
-        table
-    })
+fn table(records: &[Record]) -> Table {
+    let mut table = Table::new(["NAME", "DESCRIPTION", "ENTRIES"]);
+    for record in records {
+        let entries = record.entries.iter().map(|entry| format!("{} {}", entry.kind, entry.value));
+        table.row([&record.name, &record.description, &entries.collect::<Vec<_>>().join("\n")]);
+    }
+    table
 }
 
 #[cfg(test)]

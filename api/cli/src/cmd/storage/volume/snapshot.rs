@@ -4,7 +4,7 @@ use anyhow::{Context as _, Result, bail};
 use basalt_client::{Client, Method, Path};
 use basalt_types::ZERO_TIME;
 use basalt_types::operation::Operation;
-use basalt_types::volume::{Snapshot, SnapshotChange, SnapshotPost, SnapshotPut};
+use basalt_types::volume::{Snapshot, SnapshotPost};
 use clap::Subcommand;
 use serde::{Deserialize, Serialize};
 
@@ -113,8 +113,7 @@ pub(super) async fn run(context: &Context, client: &Client, command: Command) ->
         Command::Show(chosen) if chosen.is_snapshot() => object::show::<Snapshot>(client, chosen.path()).await,
         Command::Show(_) => bail!("this is a volume: specify a snapshot as VOLUME/SNAPSHOT"),
         Command::Rename { of, name, new_name } => {
-            let wanted = SnapshotChange { name: new_name, ..SnapshotChange::default() };
-            Ok(client.apply(Method::POST, of.snapshots().segment(&name), Some(&wanted)).await?)
+            object::rename(client, of.snapshots().segment(&name), &new_name).await
         }
         Command::Restore { of, name } => {
             Box::pin(client.restore_volume(of.path(), &name)).await?;
@@ -132,20 +131,13 @@ pub(super) async fn run(context: &Context, client: &Client, command: Command) ->
 /// The part of a snapshot that the user can edit.
 #[derive(Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
-struct Editable {
+pub(super) struct Editable {
     description: String,
     expires_at: String,
 }
 
-/// Lets the user edit the description and the expiry of a snapshot.
-pub(super) async fn edit(client: &Client, path: Path, editor: Option<&str>) -> Result<()> {
-    let current = client.get_tagged::<Snapshot>(path.clone()).await?;
-    let shown = serde_json::to_value(&current.value)?;
-    let Snapshot { description, expires_at, .. } = current.value;
-    let editable = Editable { description, expires_at: expires_at.unwrap_or_default() };
-    let wanted = crate::edit::edit(&editable, &shown, editor)?;
-    let put = SnapshotPut { description: Some(wanted.description), expires_at: Some(wanted.expires_at) };
-    Ok(client.replace(path, &put, current.etag.as_deref()).await?)
+pub(super) fn editable(snapshot: Snapshot) -> Editable {
+    Editable { description: snapshot.description, expires_at: snapshot.expires_at.unwrap_or_default() }
 }
 
 async fn delete(context: &Context, client: &Client, of: &Custom, name: &str) -> Result<()> {
