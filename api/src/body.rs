@@ -66,13 +66,21 @@ pub(crate) async fn discard(body: &mut BodyDataStream) {
     let _ = tokio::time::timeout(BODY_DEADLINE, all).await;
 }
 
+/// Parses JSON as it was sent. Clients pass on files unchanged, so it may have a byte order mark, or be UTF-16.
+pub(crate) fn parse_value(bytes: &[u8]) -> Result<Value, Error> {
+    let (text, _, is_malformed) = encoding_rs::UTF_8.decode(bytes);
+    if is_malformed {
+        return Err(Error::invalid("body", "bad JSON: the text is not valid UTF-8"));
+    }
+    if text.trim_ascii().is_empty() {
+        return Ok(Value::Null);
+    }
+    serde_json::from_str(&text).map_err(|e| Error::invalid("body", format!("bad JSON: {e}")))
+}
+
 /// Parses a JSON object. Errors name the field at fault.
 pub(crate) fn parse_json<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, Error> {
-    // Editors on Windows write a byte order mark.
-    let bytes = bytes.trim_prefix(b"\xef\xbb\xbf");
-    let text = if bytes.trim_ascii().is_empty() { b"{}" } else { bytes };
-    let value: Value = serde_json::from_slice(text).map_err(|e| Error::invalid("body", format!("bad JSON: {e}")))?;
-    let mut fields = match value {
+    let mut fields = match parse_value(bytes)? {
         Value::Object(fields) => fields,
         Value::Null => serde_json::Map::new(),
         Value::Bool(_) | Value::Number(_) | Value::String(_) | Value::Array(_) => {
@@ -183,6 +191,8 @@ mod tests {
         let post: Post = parse_json(b"\xef\xbb\xbf{\"name\": \"a\"}").unwrap();
         assert_eq!(post.name, "a");
         assert_eq!(parse_json::<Post>(b"\xef\xbb\xbf").unwrap(), Post::default());
+        assert_eq!(parse_json::<Post>(b"\xff\xfe{\0}\0").unwrap(), Post::default());
+        assert!(parse_json::<Post>(b"{\"name\": \"\xe9\"}").unwrap_err().to_string().contains("UTF-8"));
     }
 
     #[test]

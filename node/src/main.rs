@@ -145,7 +145,7 @@ fn path(flags: &Flags) -> &Path {
 
 /// Reads the settings file. A file named by a flag must exist; the default one is optional.
 fn file(flags: &Flags) -> anyhow::Result<String> {
-    match basalt_runtime::text::read(path(flags)) {
+    match basalt_runtime::fs::read_text(path(flags)) {
         Err(error) if flags.config.is_none() && error.kind() == std::io::ErrorKind::NotFound => Ok(String::new()),
         text => text.with_context(|| format!("cannot read {}", path(flags).display())),
     }

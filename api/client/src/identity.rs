@@ -56,8 +56,8 @@ impl Identity {
     pub fn load_or_generate(directory: &Path, name: &str) -> Result<Self> {
         let certificate = directory.join(CERTIFICATE);
         let key = directory.join(KEY);
-        match read(&certificate) {
-            Ok(pem) => Self::from_pem(&pem, &read(&key).map_err(|e| io_error("read", &key, e))?),
+        match crate::text::read(&certificate) {
+            Ok(pem) => Self::from_pem(&pem, &crate::text::read(&key).map_err(|e| io_error("read", &key, e))?),
             Err(error) if error.kind() == io::ErrorKind::NotFound => {
                 let (identity, key_pem) = Self::generate(name)?;
                 std::fs::create_dir_all(directory).map_err(|e| io_error("create", directory, e))?;
@@ -88,10 +88,6 @@ impl Identity {
     pub(crate) fn key(&self) -> PrivateKeyDer<'static> {
         self.key.clone_key()
     }
-}
-
-fn read(path: &Path) -> io::Result<String> {
-    basalt_text::read(path)
 }
 
 fn io_error(verb: &str, path: &Path, source: io::Error) -> Error {

@@ -45,6 +45,7 @@ mod response;
 mod screen;
 mod session;
 mod snapshots;
+pub mod text;
 mod tls;
 mod token;
 mod transport;
@@ -55,7 +56,6 @@ mod volumes;
 mod watch;
 
 pub use backups::ExportedFile;
-pub use basalt_text as text;
 pub use basalt_types as types;
 pub use client::{Client, Submitted, Tagged};
 pub use credential::Credential;

@@ -31,7 +31,7 @@ pub trait Token: Serialize + DeserializeOwned {
     fn decode(text: &str) -> Result<Self> {
         let bad = |detail: String| Error::Invalid(format!("not a {}: {detail}", Self::KIND_NAME));
         // Ignore whitespace: terminals wrap long tokens.
-        let compact: String = basalt_text::trimmed(text).chars().filter(|c| !c.is_whitespace()).collect();
+        let compact: String = crate::text::trimmed(text).chars().filter(|c| !c.is_whitespace()).collect();
         let bytes = STANDARD.decode(compact).map_err(|e| bad(e.to_string()))?;
         let token: Self = serde_json::from_slice(&bytes).map_err(|e| bad(e.to_string()))?;
         if token.is_complete() { Ok(token) } else { Err(bad("fields are missing".to_owned())) }

@@ -41,7 +41,7 @@ impl Client {
 
     /// Adds the client certificate of this connection to the trusted ones.
     pub async fn redeem_trust_token(&self, text: &str) -> Result<()> {
-        let text = basalt_text::trimmed(text);
+        let text = crate::text::trimmed(text);
         // LXD servers expect the token in `password`.
         let trust_token = text.to_owned();
         let password = text.to_owned();
@@ -81,7 +81,9 @@ pub async fn redeem(text: &str, identity: &Identity) -> Result<Redeemed> {
         let client = Client::https(address, &token.fingerprint, Some(identity))?;
         match client.redeem_trust_token(&token.encode()).await {
             // The cluster may trust this client already, under another name. The token then stays valid.
-            Err(Error::Api { code: 400, text }) if text.contains("already trusted") => {
+            Err(Error::Api { code: 400, .. })
+                if client.server().await.is_ok_and(|server| server.value.auth == "trusted") =>
+            {
                 return Ok(done(client, address));
             }
             Ok(()) => return Ok(done(client, address)),

@@ -21,9 +21,9 @@ use basalt_service::outcome::Outcome;
 use basalt_service::protection::{Assessor, standby_age};
 use basalt_service::render;
 use basalt_types::instance::{Put, Rename};
-use serde_json::{Map, Value};
+use serde_json::Value;
 
-use crate::body::parse_json;
+use crate::body::{parse_json, parse_value};
 use crate::call::HttpCall;
 use crate::reply::{self, Reply};
 use crate::route::{Access, Need, Parameter, Route};
@@ -204,7 +204,7 @@ async fn get(call: HttpCall, name: String) -> Reply {
 /// Whether a body removes all profiles: the stock clients send `null` for that. Without the field, an instance gets the
 /// default profile.
 fn removes_profiles(body: &[u8]) -> bool {
-    let fields: Map<String, Value> = serde_json::from_slice(body).unwrap_or_default();
+    let Ok(Value::Object(fields)) = parse_value(body) else { return false };
     fields.iter().any(|(name, value)| name.eq_ignore_ascii_case("profiles") && value.is_null())
 }
 
@@ -213,4 +213,15 @@ async fn put(call: HttpCall, name: String) -> Outcome {
     let mut body: Put = parse_json(&bytes)?;
     body.profiles = body.profiles.or_else(|| removes_profiles(&bytes).then(Vec::new));
     service::put(call.into(), name, body).await
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn null_removes_the_profiles_also_after_a_byte_order_mark() {
+        assert!(removes_profiles(b"\xef\xbb\xbf{\"profiles\": null}"));
+        assert!(!removes_profiles(b"{}"));
+    }
 }

@@ -280,7 +280,7 @@ async fn trusted(ca_file: Option<PathBuf>) -> Result<Arc<ClientConfig>, Error> {
         roots.add_parsable_certificates(host.certs);
         if let Some(file) = &ca_file {
             let bad = |e: &dyn std::fmt::Display| Error::Host(format!("image_ca_file {}: {e}", file.display()));
-            let pem = basalt_runtime::text::read(file).map_err(|e| bad(&e))?;
+            let pem = basalt_runtime::fs::read_text(file).map_err(|e| bad(&e))?;
             for certificate in CertificateDer::pem_slice_iter(pem.as_bytes()) {
                 roots.add(certificate.map_err(|e| bad(&e))?).map_err(|e| bad(&e))?;
             }

@@ -28,6 +28,22 @@ pub fn replace_file(path: &Path, content: &[u8]) -> io::Result<()> {
     })
 }
 
+/// Reads a text file that a person may have written; see [`decode_text`].
+pub fn read_text(path: &Path) -> io::Result<String> {
+    decode_text(&read(path)?)
+}
+
+/// Decodes UTF-8, or UTF-16 with a byte order mark, for a parser: CRLF and CR become LF.
+pub fn decode_text(bytes: &[u8]) -> io::Result<String> {
+    let (text, _, is_malformed) = encoding_rs::UTF_8.decode(bytes);
+    if is_malformed {
+        let why = "the text is not valid UTF-8 or UTF-16: save it as UTF-8";
+        return Err(io::Error::new(io::ErrorKind::InvalidData, why));
+    }
+    // Concatenated files, such as a certificate chain, have a byte order mark each.
+    Ok(text.replace("\r\n", "\n").replace('\r', "\n").replace("\n\u{feff}", "\n"))
+}
+
 /// See [`std::fs::read_dir`]. All entries are read before this returns.
 pub fn read_dir(path: impl AsRef<Path>) -> io::Result<std::vec::IntoIter<io::Result<DirEntry>>> {
     let entries = block_in_place(|| std::fs::read_dir(path).map(Vec::from_iter))?;
@@ -132,4 +148,19 @@ pub fn is_dir(path: impl AsRef<Path>) -> bool {
 /// See [`Path::is_file`].
 pub fn is_file(path: impl AsRef<Path>) -> bool {
     block_in_place(|| path.as_ref().is_file())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn text_is_decoded_or_refused() {
+        let saved = "\u{feff}é\r\n🦀\r\u{feff}b\n";
+        let wide: Vec<u8> = saved.encode_utf16().flat_map(u16::to_le_bytes).collect();
+        for bytes in [saved.as_bytes(), &wide] {
+            assert_eq!(decode_text(bytes).unwrap(), "é\n🦀\nb\n");
+        }
+        assert!(decode_text(b"caf\xe9").unwrap_err().to_string().contains("save it as UTF-8"));
+    }
 }

@@ -34,7 +34,6 @@ mod supervisor;
 mod task;
 
 pub use backoff::Backoff;
-pub use basalt_text as text;
 pub use command::{
     Attached, CommandOutput, CommandRunner, ExecError, HostRunner, Invocation, Streaming,
     scripted::{Answer, ScriptedRunner},

@@ -50,7 +50,7 @@ pub(super) fn read(stream: &mut dyn Read) -> Result<ImageMetadata, Error> {
         return Err(Error::invalid("image metadata.yaml", format!("is larger than {MAX_BYTES} bytes")));
     }
     let text =
-        basalt_runtime::text::document(&text).map_err(|_| Error::invalid("image metadata.yaml", "is not UTF-8"))?;
+        basalt_runtime::fs::decode_text(&text).map_err(|_| Error::invalid("image metadata.yaml", "is not UTF-8"))?;
     parse(&text)
 }
 

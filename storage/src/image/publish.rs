@@ -140,7 +140,7 @@ fn metadata(volume: &Tree, publication: &Publication) -> io::Result<Vec<u8>> {
         Ok(mut file) if file.metadata()?.len() <= MAX_METADATA => {
             let mut bytes = Vec::new();
             io::Read::read_to_end(&mut file, &mut bytes)?;
-            basalt_runtime::text::document(&bytes)?
+            basalt_runtime::fs::decode_text(&bytes)?
         }
         Ok(_) => String::new(),
         Err(error) if error.kind() == io::ErrorKind::NotFound => String::new(),

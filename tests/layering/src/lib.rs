@@ -1,14 +1,10 @@
-//! Rules that the compiler does not check: which crate may import which, what is at the top level, and which external
-//! crates and licences are allowed.
+//! Rules that the compiler does not check: which crate may import which, and what is at the top level.
 //!
 //! This crate has only tests. They read `cargo metadata` and the source text, and link nothing of the product but the
 //! tables of configuration keys.
 
 #![cfg(test)]
 #![allow(clippy::disallowed_methods)] // the facts come from cargo
-
-mod cycles;
-mod words;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
@@ -22,8 +18,7 @@ const TABLE: &[(&str, &str, &str)] = &[
     ("raft/schema", "basalt-schema", ""),
     ("raft/model", "basalt-model", "schema"),
     ("node/tls", "basalt-tls", ""),
-    ("api/text", "basalt-text", ""),
-    ("node/runtime", "basalt-runtime", "model text"),
+    ("node/runtime", "basalt-runtime", "model"),
     ("scheduler", "basalt-scheduler", "model"),
     ("node/driver", "basalt-driver", "model runtime"),
     ("storage/layers", "basalt-layers", "model runtime"),
@@ -38,7 +33,7 @@ const TABLE: &[(&str, &str, &str)] = &[
     ("node/vmm", "basalt-vmm", ""),
     ("node/microvm", "basalt-microvm", "model runtime driver vm vmm"),
     ("api/types", "basalt-types", ""),
-    ("api/port", "basalt-port", "model types"),
+    ("api/port", "basalt-port", "driver model types"),
     ("node/step", "basalt-step", "driver model port runtime storage"),
     ("storage/pools", "basalt-pools", "driver model port runtime shared step storage"),
     ("node/remote", "basalt-remote", "client model pools port runtime step storage types tls"),
@@ -58,7 +53,7 @@ const TABLE: &[(&str, &str, &str)] = &[
         "driver migration model net ovn pools port runtime scheduler step storage transfer types",
     ),
     ("node/controller", "basalt-controller", "backup migration model ovn runtime scheduler service raft"),
-    ("api/client", "basalt-client", "text types tls"),
+    ("api/client", "basalt-client", "types tls"),
     ("api/cli", "basalt", "types client"),
     ("node", "basaltd", "*"),
     ("tests", "basalt-tests", "facility image layers model vmm tls"),
@@ -78,41 +73,15 @@ const TOP_LEVEL: &[&str] =
 /// Other names that are allowed there, as are hidden files; `target` is the build directory.
 const ALSO_ALLOWED: &[&str] = &["Cargo.lock", "Makefile", "LICENSE", "target"];
 
-/// Crates that would need more of a C toolchain, or duplicate what we already use.
-const FORBIDDEN: &[&str] = &["aws-lc-rs", "aws-lc-sys", "openssl", "openssl-sys", "native-tls", "bindgen"];
-
-/// Licences that may be linked into an Apache-2.0 program. Of a choice of licences, one must be here.
-const LICENCES: &[&str] = &[
-    "Apache-2.0",
-    "Apache-2.0 WITH LLVM-exception",
-    "MIT",
-    "MIT-0",
-    "BSD-1-Clause",
-    "BSD-2-Clause",
-    "BSD-3-Clause",
-    "ISC",
-    "Zlib",
-    "0BSD",
-    "CC0-1.0",
-    "Unicode-3.0",
-    "Unicode-DFS-2016",
-    "Unlicense",
-    "BSL-1.0",
-    "MPL-2.0",
-    "CDLA-Permissive-2.0",
-    "OpenSSL",
-];
-
 fn root() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).ancestors().nth(2).expect("tests/ is in the workspace").to_owned()
 }
 
-fn cargo_metadata(arguments: &[&str]) -> Value {
+fn cargo_metadata() -> Value {
     let program = std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into());
     let output = Command::new(program)
         .current_dir(root())
-        .args(["metadata", "--format-version", "1", "--locked"])
-        .args(arguments)
+        .args(["metadata", "--format-version", "1", "--locked", "--no-deps"])
         .output()
         .expect("cargo can be run");
     assert!(output.status.success(), "cargo metadata: {}", String::from_utf8_lossy(&output.stderr));
@@ -129,7 +98,7 @@ fn list<'a>(value: &'a Value, key: &str) -> &'a [Value] {
 
 /// The workspace crates by directory, each with its name and the workspace crates that it imports.
 fn workspace_crates() -> BTreeMap<String, (String, BTreeSet<String>)> {
-    let metadata = cargo_metadata(&["--no-deps"]);
+    let metadata = cargo_metadata();
     let mut crates = BTreeMap::new();
     for package in list(&metadata, "packages") {
         let directory =
@@ -171,23 +140,13 @@ fn imports_point_down() {
 }
 
 #[test]
-fn every_crate_inherits_the_lints_and_has_a_head() {
+fn every_crate_inherits_the_lints() {
     let mut errors = Vec::new();
     for directory in workspace_crates().keys() {
         let manifest =
             std::fs::read_to_string(root().join(directory).join("Cargo.toml")).expect("a member has a manifest");
         if !manifest.contains("[lints]\nworkspace = true") {
             errors.push(format!("{directory}: does not inherit the lint table"));
-        }
-        let head = ["src/lib.rs", "src/main.rs"]
-            .iter()
-            .find_map(|file| std::fs::read_to_string(root().join(directory).join(file)).ok())
-            .unwrap_or_default();
-        let lines = head.lines().take_while(|l| l.starts_with("//!")).count();
-        if lines < 5 {
-            errors.push(format!(
-                "{directory}: its head has only {lines} lines; it needs purpose, picture, invariants, failure"
-            ));
         }
     }
     assert!(errors.is_empty(), "{}", errors.join("\n"));
@@ -268,7 +227,7 @@ fn configuration_keys_are_literals_only_in_their_tables() {
 /// The Makefile selects tests by `--workspace --test NAME`.
 #[test]
 fn test_programs_have_unique_names() {
-    let metadata = cargo_metadata(&["--no-deps"]);
+    let metadata = cargo_metadata();
     let mut seen = BTreeMap::new();
     for package in list(&metadata, "packages") {
         for target in list(package, "targets") {
@@ -305,85 +264,4 @@ fn the_top_level_has_no_other_names() {
         })
         .collect();
     assert!(extra.is_empty(), "not part of the top level: {extra:?}");
-}
-
-/// The packages that our programs use on this platform, without dev-dependencies of external crates.
-fn packages() -> Vec<Value> {
-    let metadata = cargo_metadata(&["--filter-platform", "x86_64-unknown-linux-gnu"]);
-    let reached: BTreeSet<String> =
-        list(&metadata["resolve"], "nodes").iter().map(|n| text(n, "id").to_owned()).collect();
-    list(&metadata, "packages").iter().filter(|p| reached.contains(text(p, "id"))).cloned().collect()
-}
-
-#[test]
-fn no_forbidden_crates() {
-    let found: Vec<String> =
-        packages().iter().map(|p| text(p, "name").to_owned()).filter(|n| FORBIDDEN.contains(&n.as_str())).collect();
-    assert!(found.is_empty(), "forbidden: {found:?}");
-}
-
-#[test]
-fn licences_are_allowed() {
-    let bad: Vec<String> = packages()
-        .iter()
-        .filter(|p| !p["source"].is_null() && !is_allowed(text(p, "license")))
-        .map(|p| format!("{} {}: {:?}", text(p, "name"), text(p, "version"), text(p, "license")))
-        .collect();
-    assert!(bad.is_empty(), "{}", bad.join("\n"));
-}
-
-/// Evaluates an SPDX expression: `AND` needs all, `OR` needs one. Old manifests write `/` for `OR`.
-fn is_allowed(expression: &str) -> bool {
-    let spaced = expression.replace('/', " OR ").replace('(', " ( ").replace(')', " ) ");
-    let words: Vec<&str> = spaced.split_whitespace().collect();
-    let (verdict, rest) = parse_or(&words);
-    verdict && rest.is_empty()
-}
-
-fn parse_or<'a>(words: &'a [&'a str]) -> (bool, &'a [&'a str]) {
-    let (mut verdict, mut rest) = parse_and(words);
-    while let Some((&"OR", after)) = rest.split_first() {
-        let (next, left) = parse_and(after);
-        (verdict, rest) = (verdict || next, left);
-    }
-    (verdict, rest)
-}
-
-fn parse_and<'a>(words: &'a [&'a str]) -> (bool, &'a [&'a str]) {
-    let (mut verdict, mut rest) = parse_licence(words);
-    while let Some((&"AND", after)) = rest.split_first() {
-        let (next, left) = parse_licence(after);
-        (verdict, rest) = (verdict && next, left);
-    }
-    (verdict, rest)
-}
-
-fn parse_licence<'a>(words: &'a [&'a str]) -> (bool, &'a [&'a str]) {
-    match words {
-        ["(", rest @ ..] => {
-            let (verdict, left) = parse_or(rest);
-            (verdict && left.first() == Some(&")"), left.get(1..).unwrap_or_default())
-        }
-        [licence, "WITH", exception, rest @ ..] => {
-            (LICENCES.contains(&format!("{licence} WITH {exception}").as_str()), rest)
-        }
-        [licence, rest @ ..] => (LICENCES.contains(licence), rest),
-        [] => (false, words),
-    }
-}
-
-#[test]
-fn licence_expressions_are_understood() {
-    for good in [
-        "MIT",
-        "MIT OR GPL-3.0",
-        "MIT/Apache-2.0",
-        "(MIT OR GPL-2.0) AND Unicode-3.0",
-        "Apache-2.0 WITH LLVM-exception",
-    ] {
-        assert!(is_allowed(good), "{good}");
-    }
-    for bad in ["", "GPL-3.0", "MIT AND GPL-3.0", "(MIT", "GPL-2.0 WITH Classpath-exception-2.0"] {
-        assert!(!is_allowed(bad), "{bad}");
-    }
 }

@@ -32,7 +32,7 @@ pub(crate) async fn query(context: &Context, args: Query) -> Result<u8> {
     }
     let method = Method::from_bytes(args.request.to_uppercase().as_bytes()).context("invalid method")?;
     let data = match args.data.as_deref() {
-        Some("-") => Some(body(edit::input_bytes()?)),
+        Some("-") => Some(edit::input_bytes()?),
         data => data.map(|text| text.as_bytes().to_vec()),
     };
     let client = context.client()?;
@@ -46,12 +46,6 @@ pub(crate) async fn query(context: &Context, args: Query) -> Result<u8> {
     Ok(u8::from(!answer.status.is_success()))
 }
 
-/// Converts JSON with a byte order mark to plain UTF-8. Any other body, such as a file, is sent as it is.
-fn body(bytes: Vec<u8>) -> Vec<u8> {
-    let is_json = |text: &String| serde_json::from_str::<serde::de::IgnoredAny>(text).is_ok();
-    basalt_client::text::decode(&bytes).ok().filter(is_json).map_or(bytes, String::into_bytes)
-}
-
 async fn metadata(client: &Client, envelope: Value, wait: bool) -> Result<String> {
     if let Some(error) = envelope.get("error").and_then(Value::as_str).filter(|error| !error.is_empty()) {
         bail!("{error}");
@@ -62,17 +56,4 @@ async fn metadata(client: &Client, envelope: Value, wait: bool) -> Result<String
         return Ok(serde_json::to_string_pretty(&client.wait(&operation).await?)?);
     }
     Ok(serde_json::to_string_pretty(&metadata)?)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn only_json_is_decoded() {
-        assert_eq!(body(b"\xff\xfe{\0}\0".to_vec()), b"{}");
-        for other in [&b"\xef\xbb\xbfa\r\n"[..], b"\x1f\x8b\xff", b"{\r\n}"] {
-            assert_eq!(body(other.to_vec()), other);
-        }
-    }
 }

@@ -129,7 +129,7 @@ impl ImageParts for NodeMetadata {
     async fn metadata(&self, id: InstanceId) -> Result<ImageMetadata, PortError> {
         let Some(text) = self.note(id, METADATA).await? else { return Ok(ImageMetadata::default()) };
         let bad = |why: String| PortError::Conflict(format!("metadata.yaml cannot be read: {why}"));
-        let text = basalt_runtime::text::document(&text).map_err(|error| bad(error.to_string()))?;
+        let text = basalt_runtime::fs::decode_text(&text).map_err(|error| bad(error.to_string()))?;
         let options = serde_saphyr::options! { coerce_quoted_scalars: true };
         let read = serde_saphyr::from_str_with_options::<MetadataYaml>(&text, options).map(Into::into);
         read.map_err(|error| bad(error.to_string()))

@@ -173,7 +173,7 @@ struct Texts {
 pub fn mark_templates_written(share: &Path, began: bool) -> Result<(), ShareError> {
     let path = share.join("files");
     let failed = |source| ShareError::File { path: path.join(METADATA), source };
-    let text = match basalt_runtime::text::read(&path.join(METADATA)) {
+    let text = match fs::read_text(&path.join(METADATA)) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
         other => other.map_err(failed)?,
     };

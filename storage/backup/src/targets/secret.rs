@@ -38,7 +38,7 @@ async fn read(directory: &Path, name: String, remedy: &str) -> Result<(String, S
         let mode = file.metadata()?.permissions().mode();
         let mut bytes = Vec::new();
         file.take(MAX_FILE_SIZE).read_to_end(&mut bytes)?;
-        Ok((mode, basalt_runtime::text::document(&bytes)?))
+        Ok((mode, basalt_runtime::fs::decode_text(&bytes)?))
     });
     let invalid = |why: String| Error::Invalid { what: what.clone(), why };
     match read.await? {

@@ -276,6 +276,9 @@ mod tests {
                 let vm = read(&directory.path().join(name), &[]).unwrap().vm;
                 assert_eq!((vm.name.as_str(), vm.memory, vm.disks.len()), ("lab", Some(2 << 30), 1), "{name}");
             }
+            std::fs::write(directory.path().join(name), [text.as_bytes(), b"\n\xe9"].concat()).unwrap();
+            let refused = read(&directory.path().join(name), &[]).unwrap_err();
+            assert!(refused.contains("save it as UTF-8"), "{refused}");
         }
     }
 

@@ -73,11 +73,11 @@ impl SourceFile {
         Ok(bytes)
     }
 
-    /// The whole text. Old programs do not always write UTF-8.
+    /// The whole text.
     pub(super) fn text(&self) -> Result<String> {
         let bytes = self.head(MAX_TEXT + 1)?;
         ensure!(bytes.len() as u64 <= MAX_TEXT, "{} is too long for a description", self.path.display());
-        Ok(text::document(&bytes).or_else(|_| text::document(String::from_utf8_lossy(&bytes).as_bytes()))?)
+        text::document(&bytes).context("cannot be read")
     }
 }
 

@@ -25,7 +25,7 @@ impl Element {
     /// # Errors
     /// The error text continues a sentence that begins with the file name.
     pub(super) fn parse(text: &str) -> Result<Self> {
-        let text = text.trim_start_matches('\u{feff}').trim_start();
+        let text = text.trim_start();
         let mut open: Vec<Element> = Vec::new();
         let mut count = 0;
         for token in Tokenizer::from(text) {
@@ -128,7 +128,7 @@ mod tests {
 
     #[test]
     fn elements_have_names_attributes_and_text() {
-        let text = "\u{feff}<?xml version=\"1.0\"?>\r\n<!-- by hand -->\r\n<a:Top b:x='1 &lt; 2' xmlns:a='u'>\r\n \
+        let text = "<?xml version=\"1.0\"?>\r\n<!-- by hand -->\r\n<a:Top b:x='1 &lt; 2' xmlns:a='u'>\r\n \
                     <a:Name>R&amp;D &#x2f; lab&#33;</a:Name><Name><![CDATA[<b>]]></Name><Empty/>\r\n</a:Top>\r\n";
         let top = Element::parse(text).unwrap();
         assert_eq!((top.name.as_str(), top.attribute("x"), top.attribute("y")), ("Top", "1 < 2", ""));

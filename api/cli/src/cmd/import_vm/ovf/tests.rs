@@ -30,7 +30,7 @@ fn exports_of_vmware() {
         ..Vm::default()
     };
     // Editors on Windows add a mark and change the ends of lines.
-    for text in [VMWARE.to_owned(), format!("\u{feff}{}", VMWARE.replace('\n', "\r\n"))] {
+    for text in [VMWARE.to_owned(), VMWARE.replace('\n', "\r\n")] {
         assert_eq!(read(&text).unwrap(), wanted);
     }
     let bios = VMWARE.replace("vmw:value=\"efi\"", "vmw:value=\"bios\"");

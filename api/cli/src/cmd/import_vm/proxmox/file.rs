@@ -21,7 +21,7 @@ impl<'a> File<'a> {
         let mut notes = Vec::new();
         let mut pending = Vec::new();
         let is_pending = |section: &str| section.eq_ignore_ascii_case("pending");
-        let lines = text.trim_start_matches('\u{feff}').lines().map(str::trim);
+        let lines = text.lines().map(str::trim);
         for (number, line) in (1..).zip(lines).filter(|(_, line)| !line.is_empty()) {
             if let Some(name) = line.strip_circumfix('[', ']') {
                 section = Some(name);

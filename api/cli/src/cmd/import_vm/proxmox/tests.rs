@@ -94,7 +94,7 @@ fn a_configuration_file_describes_a_vm() {
         left_out: left_out.map(str::to_owned).into(),
         ..Vm::default()
     };
-    for text in [WEB.to_owned(), format!("\u{feff}{}", WEB.replace('\n', "\r\n"))] {
+    for text in [WEB.to_owned(), WEB.replace('\n', "\r\n")] {
         assert_eq!(read(&text).unwrap(), wanted);
     }
 }
