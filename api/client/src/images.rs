@@ -5,10 +5,10 @@ use std::io::{ErrorKind, Read, Write};
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path as FilePath, PathBuf};
 
-use basalt_types::Map;
 use basalt_types::image::{Alias, Image, Post};
 use basalt_types::multipart;
 use basalt_types::operation::Operation;
+use basalt_types::{Map, escaped};
 use bytes::Bytes;
 use futures_util::{Stream, StreamExt};
 use http::Method;
@@ -20,7 +20,7 @@ use tokio::task::JoinHandle;
 
 use crate::client::{Client, Tagged};
 use crate::error::{Error, Result};
-use crate::path::{Path, escape};
+use crate::path::Path;
 use crate::transport::{Connection, DEFAULT_DEADLINE, Payload, StreamedResponse};
 use crate::upload::{self, Builder, Progress, QUEUE_DEPTH, TRANSFER_TIMEOUT, header};
 
@@ -204,16 +204,8 @@ pub(crate) fn safe_name(proposed: &str, fallback: &str) -> String {
 }
 
 fn urlencoded(map: &Map) -> String {
-    let mut text = String::new();
-    for (key, value) in map {
-        if !text.is_empty() {
-            text.push('&');
-        }
-        escape(&mut text, key);
-        text.push('=');
-        escape(&mut text, value);
-    }
-    text
+    let pairs: Vec<String> = map.iter().map(|(key, value)| format!("{}={}", escaped(key), escaped(value))).collect();
+    pairs.join("&")
 }
 
 /// The chunks of a response's body, with reports of progress.

@@ -1,6 +1,6 @@
 //! Paths of the API: each segment and each query parameter is escaped exactly once.
 
-use std::fmt::Write;
+use basalt_types::{escaped, unescaped};
 
 /// A request path under construction.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -29,7 +29,7 @@ impl Path {
     /// Adds a segment, escaped: any name is one segment.
     pub fn segment(mut self, name: &str) -> Self {
         self.text.push('/');
-        escape(&mut self.text, name);
+        self.text.push_str(&escaped(name));
         self
     }
 
@@ -38,9 +38,7 @@ impl Path {
         if !self.query.is_empty() {
             self.query.push('&');
         }
-        escape(&mut self.query, key);
-        self.query.push('=');
-        escape(&mut self.query, value);
+        self.query.push_str(&format!("{}={}", escaped(key), escaped(value)));
         self
     }
 
@@ -55,7 +53,7 @@ impl Path {
     /// The name at the end of an object's URL, as in the resources of an operation.
     pub fn last_name(url: &str) -> String {
         let path = url.split('?').next().unwrap_or_default();
-        basalt_types::unescaped(path.rsplit('/').next().unwrap_or_default())
+        unescaped(path.rsplit('/').next().unwrap_or_default())
     }
 
     fn has(&self, key: &str) -> bool {
@@ -77,25 +75,14 @@ pub(crate) fn without_secrets(path: &str) -> String {
     format!("{path}?{}", pairs.collect::<Vec<_>>().join("&"))
 }
 
-/// Appends `text`, percent-encoding all but unreserved characters.
-pub(crate) fn escape(out: &mut String, text: &str) {
-    for byte in text.bytes() {
-        if byte.is_ascii_alphanumeric() || b"-._~".contains(&byte) {
-            out.push(char::from(byte));
-        } else {
-            write!(out, "%{byte:02X}").expect("writing to a string cannot fail");
-        }
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
 
     #[test]
     fn names_stay_one_segment() {
-        let path = Path::of("instances").segment("a/b c?é").with("project", "p&q").with_some("target", None);
-        assert_eq!(path.to_string(), "/1.0/instances/a%2Fb%20c%3F%C3%A9?project=p%26q");
+        let path = Path::of("instances").segment("a/b c?é").with("project", "p&q-._~*+").with_some("target", None);
+        assert_eq!(path.to_string(), "/1.0/instances/a%2Fb%20c%3F%C3%A9?project=p%26q-._~%2A%2B");
     }
 
     #[test]
@@ -105,6 +92,7 @@ mod tests {
             ("/1.0/storage-pools/p/volumes/custom/old%20B%C3%BCcher", "old Bücher"),
             ("/a/100%", "100%"),
             ("/a/%zz", "%zz"),
+            ("/a/%+1", "%+1"),
             ("", ""),
         ] {
             assert_eq!(Path::last_name(url), name);

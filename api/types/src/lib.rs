@@ -28,6 +28,7 @@ pub mod image;
 pub mod image_metadata;
 pub mod instance;
 pub mod login;
+pub mod manual;
 pub mod metadata;
 pub mod migration;
 pub mod multipart;
@@ -50,6 +51,7 @@ pub mod zone;
 
 use std::collections::BTreeMap;
 
+use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_decode_str, utf8_percent_encode};
 use serde::{Deserialize, Deserializer};
 
 /// A map of strings, such as configuration keys and their values.
@@ -65,17 +67,15 @@ pub fn zero_time() -> String {
     ZERO_TIME.to_owned()
 }
 
+/// Percent-encodes a URL path segment or a query value: all but the unreserved characters of RFC 3986.
+pub fn escaped(text: &str) -> String {
+    const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~');
+    utf8_percent_encode(text, ESCAPED).to_string()
+}
+
 /// Percent-decodes a URL path segment.
 pub fn unescaped(segment: &str) -> String {
-    let mut rest = segment.as_bytes();
-    let mut name = Vec::new();
-    while let [first, after @ ..] = rest {
-        let code = if *first == b'%' { after.get(..2).and_then(|code| std::str::from_utf8(code).ok()) } else { None };
-        let decoded = code.and_then(|code| u8::from_str_radix(code, 16).ok());
-        name.push(decoded.unwrap_or(*first));
-        rest = if decoded.is_some() { &after[2..] } else { after };
-    }
-    String::from_utf8_lossy(&name).into_owned()
+    percent_decode_str(segment).decode_utf8_lossy().into_owned()
 }
 
 /// Deserializes null as the default. YAML has null for `key:` without a value, and Go clients send it for a nil map.

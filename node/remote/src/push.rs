@@ -8,6 +8,7 @@ use basalt_model::instance::Kind;
 use basalt_port::remote::{Notify, PushTarget};
 use basalt_storage::image::ImageFiles;
 use basalt_types::envelope::Envelope;
+use basalt_types::escaped;
 use basalt_types::operation::Operation;
 use bytes::Bytes;
 use futures_util::{Stream, StreamExt, stream};
@@ -17,7 +18,7 @@ use tokio_util::io::ReaderStream;
 
 use crate::error::Error;
 use crate::fetch::{Answer, Fetcher, ServerAccess};
-use crate::server::{escaped, query};
+use crate::server::query;
 use crate::url::Url;
 
 /// Time limit for the other server to check the image.

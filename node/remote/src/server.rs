@@ -4,6 +4,7 @@ use basalt_model::{Fingerprint, Timestamp};
 use basalt_port::clock;
 use basalt_port::remote::{Offer, OfferedFile, RemoteImage};
 use basalt_types::envelope::Envelope;
+use basalt_types::escaped;
 use basalt_types::image::{Alias, Image};
 use http::HeaderMap;
 
@@ -80,17 +81,6 @@ async fn get_metadata<T: serde::de::DeserializeOwned>(
     answer.metadata.ok_or_else(|| Error::broken(url, "answers without metadata"))
 }
 
-/// Escapes `text` as one segment of a path, or as the value of a query.
-pub(super) fn escaped(text: &str) -> String {
-    text.bytes().fold(String::new(), |mut out, byte| {
-        match byte {
-            b'a'..=b'z' | b'A'..=b'Z' | b'0'..=b'9' | b'-' | b'_' | b'.' | b'~' => out.push(char::from(byte)),
-            _ => out.push_str(&format!("%{byte:02X}")),
-        }
-        out
-    })
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -100,10 +90,5 @@ mod tests {
         assert_eq!(query(&[("secret", ""), ("project", "")]), "");
         assert_eq!(query(&[("secret", "a/b"), ("project", "blue")]), "?secret=a%2Fb&project=blue");
         assert_eq!(query(&[("secret", ""), ("project", "blue")]), "?project=blue");
-    }
-
-    #[test]
-    fn names_stay_one_segment() {
-        assert_eq!(escaped("debian/12?a=b&c"), "debian%2F12%3Fa%3Db%26c");
     }
 }
