@@ -7,6 +7,10 @@ use std::io::{self, IsTerminal, Write};
 use anyhow::{Context as _, Result};
 use clap::{Args, ValueEnum};
 use serde::Serialize;
+use time::format_description::BorrowedFormatItem;
+use time::format_description::well_known::Rfc3339;
+use time::macros::format_description;
+use time::{OffsetDateTime, UtcDateTime};
 
 use crate::table::Table;
 use crate::text::printable;
@@ -110,17 +114,26 @@ pub(crate) fn bytes(count: u64) -> String {
     if unit == 0 { format!("{count}B") } else { format!("{value:.2}{}", UNITS[unit]) }
 }
 
-/// A time of the API as `2026-11-23 01:02 UTC`; empty for "never".
+/// A time of the API as `2026-11-23 01:02 UTC`; empty for "never", which is the year 1 or the Unix epoch.
 pub(crate) fn time(text: &str) -> String {
-    if text.is_empty() || text.starts_with("0001-") || text.starts_with("1970-01-01T00:00:00") {
+    if parse_time(text).is_some_and(|time| time.year() == 1 || time.unix_timestamp() == 0) {
         return String::new();
     }
-    let date = text.get(..10);
-    let clock = text.get(11..16);
-    match (date, clock) {
-        (Some(date), Some(clock)) => format!("{date} {clock} UTC"),
-        _ => text.to_owned(),
-    }
+    format_time(text, format_description!("[year]-[month]-[day] [hour]:[minute] UTC"))
+}
+
+/// A time of the API as `01:02:03`, in UTC.
+pub(crate) fn time_of_day(text: &str) -> String {
+    format_time(text, format_description!("[hour]:[minute]:[second]"))
+}
+
+/// Formats a time of the API in UTC. Any other text is returned unchanged.
+pub(crate) fn format_time(text: &str, format: &[BorrowedFormatItem<'_>]) -> String {
+    parse_time(text).and_then(|time| time.format(format).ok()).unwrap_or_else(|| text.to_owned())
+}
+
+fn parse_time(text: &str) -> Option<UtcDateTime> {
+    OffsetDateTime::parse(text, &Rfc3339).ok()?.checked_to_utc()
 }
 
 #[cfg(test)]
@@ -133,7 +146,9 @@ mod tests {
         assert_eq!(bytes(3 << 29), "1.50GiB");
         assert_eq!(time("2026-11-23T01:02:03.123Z"), "2026-11-23 01:02 UTC");
         assert_eq!(time("0001-01-01T00:00:00Z"), "");
+        assert_eq!(time("1970-01-01T00:00:00Z"), "");
         assert_eq!(time(""), "");
+        assert_eq!(time("2026-11-23T01:02:03+02:00"), "2026-11-22 23:02 UTC");
     }
 
     #[test]

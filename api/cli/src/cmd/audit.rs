@@ -8,6 +8,7 @@ use basalt_types::audit::{Kind, MAX_LIMIT, Missing, Page, Record};
 use clap::Args;
 use serde_json::Value;
 use time::format_description::well_known::Rfc3339;
+use time::macros::format_description;
 use time::{Duration, OffsetDateTime};
 
 use crate::context::Context;
@@ -166,7 +167,8 @@ fn fields(records: &[Record]) -> Result<Table> {
 fn summary(records: &[Record]) -> Table {
     let mut table = Table::new(["TIME (UTC)", "IDENTITY", "ADDRESS", "PROJECT", "OBJECT", "ACTION", "RESULT"]);
     for record in records {
-        let time = record.time.get(..19).unwrap_or(&record.time).replace('T', " ");
+        let time =
+            output::format_time(&record.time, format_description!("[year]-[month]-[day] [hour]:[minute]:[second]"));
         let object = record.object.trim_prefix("/1.0/");
         let cells =
             [time.as_str(), &caller(record), &record.address, &record.project, object, action(record), &result(record)];

@@ -45,7 +45,7 @@ pub(crate) async fn monitor(context: &Context, args: Monitor) -> Result<()> {
 }
 
 fn pretty(event: &Event) -> String {
-    let clock = event.timestamp.get(11..19).unwrap_or(&event.timestamp);
+    let clock = output::time_of_day(&event.timestamp);
     let text = |key: &str| event.metadata.get(key).and_then(Value::as_str).unwrap_or_default();
     let (kind, what) = match event.kind {
         Kind::Operation => {

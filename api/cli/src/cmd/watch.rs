@@ -61,7 +61,7 @@ impl PrintedState {
                 lines.push(line);
             }
         }
-        let clock = message.time.get(11..19).unwrap_or(&message.time);
+        let clock = output::time_of_day(&message.time);
         lines.into_iter().map(|line| format!("{clock} {line}")).collect()
     }
 }

@@ -10,6 +10,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use anyhow::{Result, bail};
 use basalt_types::backup_target::StoredBackup;
+use time::macros::format_description;
 
 /// Type of the backups of storage volumes.
 const VOLUME: &str = "custom";
@@ -97,9 +98,7 @@ fn qualified_name(backup: &StoredBackup) -> String {
 }
 
 fn time(backup: &StoredBackup) -> String {
-    let digits: String = backup.created_at.chars().take(19).filter(char::is_ascii_digit).collect();
-    let (date, time) = digits.split_at(digits.len().min(8));
-    format!("{date}-{time}")
+    crate::output::format_time(&backup.created_at, format_description!("[year][month][day]-[hour][minute][second]"))
 }
 
 /// Returns the newest of the backups with a name: in the current project, or else in the only one that has any. Scheduled
