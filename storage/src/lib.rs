@@ -47,6 +47,7 @@ mod pool;
 mod port;
 mod progress;
 mod properties;
+pub mod samples;
 pub mod shift;
 mod space;
 mod sparse;
@@ -56,7 +57,9 @@ pub mod volume;
 mod zfs;
 mod zpool;
 
+#[cfg(feature = "testing")]
 pub mod fake;
+#[cfg(feature = "testing")]
 pub mod testing;
 
 pub use build::{Build, Built};

@@ -1,4 +1,4 @@
-//! The ports: what a pool on this host can do. The conformance suite in [`crate::testing`] defines their behaviour.
+//! The ports: what a pool on this host can do. The conformance suite in `testing.rs` defines their behaviour.
 //!
 //! **Who may call.** The agent that holds the epoch of the volume's owner. Calls for different volumes may run at the
 //! same time; the caller serialises calls for one volume, and a live [`TreeView`] or [`Build`](crate::Build) counts as

@@ -28,6 +28,7 @@ pub mod migrate;
 mod remote_disk;
 pub mod stateful;
 pub mod terminal;
+#[cfg(any(test, feature = "testing"))]
 pub mod testing;
 
 pub use basalt_model::device::MountOptions;

@@ -8,7 +8,7 @@ use anyhow::{Context, Result};
 use basalt_model::pool::PoolKind;
 use basalt_model::{Epoch, PoolName, SnapshotId, VolumeId};
 use basalt_runtime::HostRunner;
-use basalt_storage::testing::{make_files, open_root};
+use basalt_storage::samples::{make_files, open_root};
 use basalt_storage::{Origin, Progress, Recurrence, StorageHost, open_pool};
 use basalt_tests::host;
 use basalt_tests::testbed::{Options, Testbed};

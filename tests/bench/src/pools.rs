@@ -10,7 +10,7 @@ use anyhow::{Context, Result};
 use basalt_model::pool::{PoolKind, ZFS_FUSE};
 use basalt_model::{Epoch, PoolName, SnapshotId, VolumeId};
 use basalt_runtime::HostRunner;
-use basalt_storage::testing::{self, make_files};
+use basalt_storage::samples::{self, make_files};
 use basalt_storage::{Origin, Progress, StorageHost, open_pool, probe};
 use basalt_tests::testbed::{Options, Testbed, sweep};
 use basalt_tests::{host, wait};
@@ -55,7 +55,7 @@ fn measure_pool(report: &mut Report, runtime: &Runtime, kind: PoolKind, label: &
     let name = PoolName::new("bench")?;
     let config = BTreeMap::from([("size".to_owned(), "2GiB".to_owned())]);
     let store = runtime.block_on(open_pool(&host, &name, kind, &config))?;
-    let (image, files) = runtime.block_on(testing::image(&state.join("images")))?;
+    let (image, files) = runtime.block_on(samples::image(&state.join("images")))?;
     runtime.block_on(store.images.ensure(&image, &files, &Progress::new()))?;
     let place = host.pool_dir(&name);
     let zpool = format!("basalt-{}-{name}", host.member);
