@@ -82,7 +82,7 @@ demo-down: ## removes the demo and all its data
 web: $(BASALT_WEB_DIR)/manifest.json ## the web console, in target/web
 
 # Directories are listed too, so that a deleted file counts as a change.
-$(BASALT_WEB_DIR)/manifest.json: $(shell find api/web -name node_modules -prune -o -print)
+$(BASALT_WEB_DIR)/manifest.json: $(shell find api/web */docs */README.md node/vmm/README.md ansible/roles -name node_modules -prune -o -print)
 	@tests/toolchain.sh node
 	@$(MAKE) --silent web-tools
 	cd api/web && npm run --silent build

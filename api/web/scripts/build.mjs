@@ -1,11 +1,12 @@
-// Bundles the console into $BASALT_WEB_DIR, by default target/web. basaltd serves the files that manifest.json lists.
+// Builds the console and the manual in $BASALT_WEB_DIR, by default target/web. basaltd serves what manifest.json lists.
 import { existsSync, mkdirSync, readdirSync, readFileSync, renameSync, rmSync, writeFileSync } from "node:fs";
-import { basename, dirname, join, resolve } from "node:path";
+import { basename, dirname, join, relative, resolve } from "node:path";
 import { gzipSync } from "node:zlib";
 import { build } from "esbuild";
+import { manualFiles } from "./manual/site.ts";
 
 /** Limits in bytes, after compression. */
-const BUDGET = { first: 280_000, all: 700_000 };
+const BUDGET = { first: 280_000, all: 700_000, manualPage: 50_000, search: 300_000 };
 
 const root = dirname(import.meta.dirname);
 const target = resolve(root, "../..", process.env.CARGO_TARGET_DIR || "target");
@@ -22,23 +23,21 @@ const onlyEnglish = {
   },
 };
 
-async function bundle() {
+async function bundle(entries) {
   const options = {
     absWorkingDir: root,
-    entryPoints: ["src/main.tsx", "src/icon.svg"],
     outdir: "assets",
     entryNames: "[name]-[hash]",
     loader: { ".svg": "copy" },
     bundle: true,
-    splitting: true,
     minify: true,
-    format: "esm",
     target: "es2022",
     legalComments: "none",
     define: { "process.env.NODE_ENV": '"production"' },
     plugins: [onlyEnglish],
     metafile: true,
     write: false,
+    ...entries,
   };
   // esbuild has printed the errors.
   return build(options).catch(() => process.exit(1));
@@ -102,7 +101,10 @@ function install(files, compressed) {
   };
   const names = [...files.keys()];
   for (const name of names.filter((name) => name !== "index.html")) write(name);
-  const old = readdirSync(join(out, "assets")).map((name) => `assets/${name}`);
+  const old = ["assets", "manual"]
+    .flatMap((directory) => readdirSync(join(out, directory), { recursive: true, withFileTypes: true }))
+    .filter((entry) => entry.isFile())
+    .map((entry) => relative(out, join(entry.parentPath, entry.name)));
   const stale = old.filter((name) => !files.has(name.replace(/\.gz$/, "")) && !name.endsWith(".new"));
   replace("manifest.json", JSON.stringify({ files: [...names, ...stale.filter((name) => !name.endsWith(".gz"))] }));
   write("index.html");
@@ -110,24 +112,49 @@ function install(files, compressed) {
   for (const name of stale) rmSync(join(out, name), { force: true });
 }
 
-const { metafile, outputFiles } = await bundle();
+const { metafile, outputFiles } = await bundle({
+  entryPoints: ["src/main.tsx", "src/icon.svg"],
+  format: "esm",
+  splitting: true,
+});
+const manualBundle = await bundle({ entryPoints: ["src/manual/manual.ts"], format: "iife" });
 const { outputs } = metafile;
 const script = Object.keys(outputs).find((name) => outputs[name].entryPoint === "src/main.tsx");
 const icon = Object.keys(outputs).find((name) => name.endsWith(".svg"));
 // The entry's style sheet includes those of the lazy chunks.
 const style = outputs[script].cssBundle;
 const preloads = [...closure(outputs, script)];
-const assets = outputFiles.map((file) => [`assets/${basename(file.path)}`, file.contents]);
+const assetOf = (file) => [`assets/${basename(file.path)}`, file.contents];
+const assets = outputFiles.map(assetOf);
 const files = new Map(assets.filter(([name]) => !name.endsWith(".css") || name === style));
-files.set("licenses.txt", licenses(outputs));
+for (const file of manualBundle.outputFiles) files.set(...assetOf(file));
+files.set("licenses.txt", licenses({ ...outputs, ...manualBundle.metafile.outputs }));
 files.set("index.html", page({ script, style, icon, preloads }));
+const consoleNames = [...files.keys()];
+
+const [manualScript, { cssBundle: manualStyle }] = Object.entries(manualBundle.metafile.outputs).find(([name]) =>
+  name.endsWith(".js"),
+);
+const manual = manualFiles({ script: manualScript, style: manualStyle, icon });
+for (const [name, contents] of manual) files.set(name, contents);
+const manualNames = [...manual.keys()];
 
 const compressed = new Map([...files].map(([name, contents]) => [name, gzipSync(contents, { level: 9 })]));
 const size = (names) => names.reduce((sum, name) => sum + compressed.get(name).length, 0);
-const sizes = { first: size(["index.html", style, icon, ...preloads]), all: size([...files.keys()]) };
+const sizes = {
+  first: size(["index.html", style, icon, ...preloads]),
+  all: size(consoleNames),
+  manualPage: Math.max(
+    ...manualNames
+      .filter((name) => name.endsWith(".html"))
+      .map((name) => size([name, manualScript, manualStyle, icon])),
+  ),
+  search: size(manualNames.filter((name) => name.startsWith("assets/"))),
+};
 const report = (part) => `${Math.ceil(sizes[part] / 1000)} of ${BUDGET[part] / 1000} kB`;
-console.log(`first load ${report("first")}, all files ${report("all")} (gzip)`);
-if (sizes.first > BUDGET.first || sizes.all > BUDGET.all) {
+console.log(`console: first load ${report("first")}, all files ${report("all")} (gzip)`);
+console.log(`manual: largest page ${report("manualPage")}, search ${report("search")} (gzip)`);
+if (Object.keys(BUDGET).some((part) => sizes[part] > BUDGET[part])) {
   console.error("error: the console exceeds its size budget: load more of it on demand, or drop a dependency");
   process.exit(1);
 }

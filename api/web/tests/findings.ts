@@ -14,8 +14,10 @@ const contents = `
   import { stateOf } from "./src/pages/access/common";
   import { distinctSpaces } from "./src/pages/members/members";
   import { findingsOf } from "./src/pages/overview/findings";
+  import { withManualLinks } from "./src/ui";
+  const linksOf = (text) => withManualLinks(text).map((part) => part.props?.href ?? part);
   const textsOf = (situation) => findingsOf(situation).map(({ title, text }) => ({ title, text }));
-  Object.assign(window, { stateOf, distinctSpaces, textsOf });`;
+  Object.assign(window, { stateOf, distinctSpaces, linksOf, textsOf });`;
 const stdin = { contents, resolveDir: "." };
 const { outputFiles } = await build({ stdin, bundle: true, write: false, loader: { ".css": "empty" } });
 const browser = await launch();
@@ -25,7 +27,7 @@ await page.route("**", (route) => route.fulfill({ contentType: "text/html", body
 await page.goto("http://localhost/ui/");
 await page.addScriptTag({ content: outputFiles[0]?.text ?? "" });
 
-function call<Result>(name: string, argument: object): Promise<Result> {
+function call<Result>(name: string, argument: object | string): Promise<Result> {
   return page.evaluate(`${name}(${JSON.stringify(argument)})`);
 }
 
@@ -89,6 +91,11 @@ test("without a quorum, the finding names the members, the stopped guests and th
     finding?.text ?? "",
     /^No answer from node2, node3\. Stopped: web\. State unknown: db\. .*start their hosts/,
   );
+});
+
+test("the path of a manual page in a message becomes a link", async () => {
+  const parts = await call("linksOf", "see /usr/share/doc/basalt/node/docs/web-address.md; not /tmp/notes.md");
+  assert.deepEqual(parts, ["see ", "/ui/manual/web-address.html", "; not /tmp/notes.md"]);
 });
 
 test("two pools on one disk count once", async () => {

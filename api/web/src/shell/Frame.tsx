@@ -5,6 +5,7 @@ import { useAccess, useConnection, useReadOnly } from "../api";
 import { BASE, Button, classes, duration, Link, Notice, useNow, useShortcut } from "../ui";
 import { type Area, type NavEntry, passes, SECTIONS } from "./area";
 import { Logo } from "./Logo";
+import { ManualButton } from "./ManualButton";
 import { Operations } from "./Operations";
 import { Palette } from "./Palette";
 import { Shortcuts } from "./Shortcuts";
@@ -45,6 +46,7 @@ export function Frame({ areas, children }: { areas: Area[]; children: ReactNode 
         </button>
         <Button className="phone" icon={Search} label="Search" variant="quiet" onPress={() => setOpen("palette")} />
         <Operations />
+        <ManualButton />
         <ThemeMenu />
         <AccountMenu nav={nav} onKeys={() => setOpen("keys")} />
       </header>

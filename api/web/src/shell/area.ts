@@ -19,6 +19,10 @@ export interface PageRoute extends Gate {
   path: string;
   /** The module's default export is the page. */
   load: () => Promise<{ default: ComponentType }>;
+  /** The page of `node/docs` that the help button opens, such as `instances.md#images`. */
+  manual: string;
+  /** Pages that fit better, by the open tab or by the `$kind` in the path. */
+  manualByTab?: Record<string, string>;
   /** Without the bars, as for a console in its own window. */
   bare?: boolean;
 }

@@ -76,7 +76,9 @@ export function createConsole(areas: Area[], Login: LoginPage) {
   const under = (parent: typeof framed | typeof bare) =>
     pages
       .filter((page) => Boolean(page.bare) === (parent === bare))
-      .map((page) => createRoute({ getParentRoute: () => parent, path: page.path, component: guarded(page) }));
+      .map((page) =>
+        createRoute({ getParentRoute: () => parent, path: page.path, component: guarded(page), staticData: { page } }),
+      );
   const rest = [
     createRoute({ getParentRoute: () => framed, path: "/", component: () => <Start /> }),
     createRoute({ getParentRoute: () => framed, path: "$", component: NotFound }),

@@ -3,6 +3,7 @@ import type { ReactNode } from "react";
 import { createStore } from "../store";
 import { Button } from "./Button";
 import { messageOf } from "./format";
+import { withManualLinks } from "./manual-links";
 import { revealInDialog, safe } from "./Text";
 
 const ICONS = { good: CircleCheck, info: Info, warning: TriangleAlert, bad: CircleAlert };
@@ -28,7 +29,7 @@ export function Notice({ tone = "info", title, children, action, onDismiss }: No
       <Icon />
       <div className="grow">
         {title && <strong>{safe(title)}</strong>}
-        {safe(children, true)}
+        {withManualLinks(safe(children, true))}
       </div>
       {action}
       {onDismiss && <Button icon={X} label="Dismiss" variant="quiet" compact onPress={onDismiss} />}

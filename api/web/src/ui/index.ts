@@ -14,6 +14,7 @@ export * from "./href";
 export * from "./keys";
 export * from "./location";
 export * from "./Menu";
+export * from "./manual-links";
 export * from "./Page";
 export * from "./Status";
 export * from "./Text";

@@ -1,26 +1,14 @@
 import { createStore } from "../store";
+import { applyTheme, systemIsDark, THEME_KEY, type ThemeChoice } from "./stored-theme";
 
-export type ThemeChoice = "system" | "light" | "dark";
-
-const KEY = "basalt.theme";
-const system = matchMedia("(prefers-color-scheme: dark)");
-
-function apply() {
-  const stored = localStorage.getItem(KEY);
-  const choice: ThemeChoice = stored === "light" || stored === "dark" ? stored : "system";
-  const dark = choice === "system" ? system.matches : choice === "dark";
-  document.documentElement.dataset.theme = dark ? "dark" : "light";
-  return { choice, dark } as const;
-}
-
-const theme = createStore(apply());
-system.addEventListener("change", () => theme.set(apply()));
+const theme = createStore(applyTheme());
+systemIsDark.addEventListener("change", () => theme.set(applyTheme()));
 
 export const useTheme = theme.useValue;
 
 export function setTheme(choice: ThemeChoice) {
-  localStorage.setItem(KEY, choice);
-  theme.set(apply());
+  localStorage.setItem(THEME_KEY, choice);
+  theme.set(applyTheme());
 }
 
 /** The current value of a design token such as `accent`, for what is drawn on a canvas. */

@@ -3,5 +3,5 @@ import type { Area } from "../../shell";
 
 export default {
   nav: [{ section: "account", label: "Your account", to: "/account", icon: UserCog, extension: "auth_logins" }],
-  routes: [{ path: "/account", load: () => import("./AccountPage"), extension: "auth_logins" }],
+  routes: [{ path: "/account", load: () => import("./AccountPage"), manual: "logins.md", extension: "auth_logins" }],
 } satisfies Area;

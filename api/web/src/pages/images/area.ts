@@ -3,5 +3,5 @@ import type { Area } from "../../shell";
 
 export default {
   nav: [{ section: "Compute", label: "Images", to: "/images", icon: Disc, need: "view" }],
-  routes: [{ path: "/images", load: () => import("./ImagesPage"), need: "view" }],
+  routes: [{ path: "/images", load: () => import("./ImagesPage"), manual: "instances.md#images", need: "view" }],
 } satisfies Area;

@@ -4,10 +4,43 @@ import type { Area } from "../../shell";
 export default {
   nav: [{ section: "Compute", label: "Instances", to: "/instances", icon: Box, need: "view" }],
   routes: [
-    { path: "/instances", load: () => import("./InstancesPage"), need: "view", extension: "instance_watch" },
-    { path: "/instances/$name", load: () => import("./InstancePage"), need: "view", extension: "instance_watch" },
-    { path: "/instances/$name/$view", load: () => import("./console/WindowPage"), need: "console", bare: true },
-    { path: "/create-instance", load: () => import("./CreatePage"), need: "edit" },
+    {
+      path: "/instances",
+      load: () => import("./InstancesPage"),
+      manual: "instances.md",
+      need: "view",
+      extension: "instance_watch",
+    },
+    {
+      path: "/instances/$name",
+      load: () => import("./InstancePage"),
+      manual: "instances.md#managing-instances",
+      manualByTab: {
+        terminal: "web-console.md#terminal-screen-and-files",
+        screen: "web-console.md#terminal-screen-and-files",
+        console: "web-console.md#terminal-screen-and-files",
+        files: "web-console.md#terminal-screen-and-files",
+        snapshots: "instances.md#snapshots",
+        backups: "scheduled-backups.md",
+        devices: "devices.md",
+        configuration: "config-keys.md",
+      },
+      need: "view",
+      extension: "instance_watch",
+    },
+    {
+      path: "/instances/$name/$view",
+      load: () => import("./console/WindowPage"),
+      manual: "web-console.md#terminal-screen-and-files",
+      need: "console",
+      bare: true,
+    },
+    {
+      path: "/create-instance",
+      load: () => import("./CreatePage"),
+      manual: "instances.md#creating-an-instance",
+      need: "edit",
+    },
   ],
   palette: () => import("./palette"),
 } satisfies Area;

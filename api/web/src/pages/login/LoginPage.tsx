@@ -10,6 +10,7 @@ import {
   Dialog,
   ErrorNotice,
   history,
+  manualHref,
   Skeleton,
   Text,
   useSearchParam,
@@ -71,6 +72,9 @@ export default function LoginPage({ again }: { again?: boolean }) {
           </>
         )}
       </div>
+      <a href={manualHref("logins.md")} target="_blank" rel="noreferrer">
+        Manual
+      </a>
     </main>
   );
 }

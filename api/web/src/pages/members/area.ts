@@ -4,8 +4,8 @@ import type { Area } from "../../shell";
 export default {
   nav: [{ section: "Cluster", label: "Members", to: "/members", icon: Server, need: "inspect" }],
   routes: [
-    { path: "/members", load: () => import("./MembersPage"), need: "inspect" },
-    { path: "/members/$name", load: () => import("./MemberPage"), need: "inspect" },
+    { path: "/members", load: () => import("./MembersPage"), manual: "cluster.md", need: "inspect" },
+    { path: "/members/$name", load: () => import("./MemberPage"), manual: "maintenance.md", need: "inspect" },
   ],
   palette: () => import("./palette"),
 } satisfies Area;

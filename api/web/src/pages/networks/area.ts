@@ -1,12 +1,28 @@
 import { Network } from "lucide-react";
 import type { Area } from "../../shell";
 
+const common = {
+  need: "view",
+  manual: "networks.md",
+  manualByTab: {
+    acls: "acls.md",
+    "address-sets": "acls.md#address-sets",
+    zones: "dns.md#zones",
+    records: "dns.md#zones",
+    forwards: "forwards.md",
+    balancers: "forwards.md#load-balancers",
+    peers: "ovn.md#peering",
+    doctor: "ovn.md#troubleshooting",
+    trace: "web-console.md#plans",
+  },
+} as const;
+
 export default {
   nav: [{ section: "Resources", label: "Networks", to: "/networks", icon: Network, need: "view" }],
   routes: [
-    { path: "/networks", load: () => import("./NetworksPage"), need: "view" },
-    { path: "/networks/$name", load: () => import("./NetworkPage"), need: "view" },
-    { path: "/networks/$kind/$name", load: () => import("./PartPage"), need: "view" },
+    { path: "/networks", load: () => import("./NetworksPage"), ...common },
+    { path: "/networks/$name", load: () => import("./NetworkPage"), ...common },
+    { path: "/networks/$kind/$name", load: () => import("./PartPage"), ...common },
   ],
   palette: () => import("./palette"),
 } satisfies Area;

@@ -3,5 +3,5 @@ import type { Area } from "../../shell";
 
 export default {
   nav: [{ section: "", label: "Overview", to: "/overview", icon: LayoutDashboard, need: "inspect" }],
-  routes: [{ path: "/overview", load: () => import("./OverviewPage"), need: "inspect" }],
+  routes: [{ path: "/overview", load: () => import("./OverviewPage"), manual: "operate.md", need: "inspect" }],
 } satisfies Area;

@@ -3,7 +3,7 @@ import type { ReactNode } from "react";
 import { ActionButton } from "../../actions";
 import { acknowledgeWarning } from "../../actions/catalog/warning";
 import type { InstanceRow, Schema, useConnection } from "../../api";
-import { Button, bytes, capitalize, count, href, percent } from "../../ui";
+import { Button, bytes, capitalize, count, href, MANUAL_DIRECTORY, percent } from "../../ui";
 import { instanceHref } from "../instances/common";
 import { fenceWithPlan, restoreWithPlan } from "../members/common";
 import type { MemberRow } from "../members/members";
@@ -128,7 +128,7 @@ function ofLostQuorum({ members, instances }: Situation): Finding {
     missing.length > 0 && `No answer from ${missing.map(({ name }) => name).join(", ")}.`,
     stopped.length > 0 && `Stopped: ${namesOf(stopped)}.`,
     unknown.length > 0 && `State unknown: ${namesOf(unknown)}.`,
-    "Nothing can be changed, started or taken over until a majority of the voters is back: start their hosts, and check the network between them. If they are lost for good, run basalt doctor on this member.",
+    `Nothing can be changed, started or taken over until a majority of the voters is back: start their hosts, and check the network between them. If they are lost for good, see ${MANUAL_DIRECTORY}/state.md.`,
   ];
   const text = sentences.filter(Boolean).join(" ");
   return {

@@ -4,8 +4,8 @@ import type { Area } from "../../shell";
 export default {
   nav: [{ section: "Compute", label: "Profiles", to: "/profiles", icon: Layers, need: "view" }],
   routes: [
-    { path: "/profiles", load: () => import("./ProfilesPage"), need: "view" },
-    { path: "/profiles/$name", load: () => import("./ProfilePage"), need: "view" },
+    { path: "/profiles", load: () => import("./ProfilesPage"), manual: "instances.md#profiles", need: "view" },
+    { path: "/profiles/$name", load: () => import("./ProfilePage"), manual: "instances.md#profiles", need: "view" },
   ],
   palette: () => import("./palette"),
 } satisfies Area;

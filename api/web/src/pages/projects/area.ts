@@ -4,8 +4,14 @@ import type { Area } from "../../shell";
 export default {
   nav: [{ section: "Cluster", label: "Projects", to: "/projects", icon: FolderKanban, need: ["view", "tenancy"] }],
   routes: [
-    { path: "/projects", load: () => import("./ProjectsPage"), need: ["view", "tenancy"] },
-    { path: "/projects/$name", load: () => import("./ProjectPage"), need: "view" },
+    { path: "/projects", load: () => import("./ProjectsPage"), manual: "projects.md", need: ["view", "tenancy"] },
+    {
+      path: "/projects/$name",
+      load: () => import("./ProjectPage"),
+      manual: "quotas.md",
+      manualByTab: { configuration: "restrictions.md" },
+      need: "view",
+    },
   ],
   palette: () => import("./palette"),
 } satisfies Area;

@@ -4,7 +4,12 @@ import type { Area } from "../../shell";
 export default {
   nav: [{ section: "Compute", label: "Protection", to: "/protection", icon: ShieldCheck, need: "view" }],
   routes: [
-    { path: "/protection", load: () => import("./ProtectionPage"), need: "view" },
-    { path: "/protection/targets/$name", load: () => import("./TargetPage"), need: "inspect" },
+    { path: "/protection", load: () => import("./ProtectionPage"), manual: "monitoring.md#protection", need: "view" },
+    {
+      path: "/protection/targets/$name",
+      load: () => import("./TargetPage"),
+      manual: "scheduled-backups.md",
+      need: "inspect",
+    },
   ],
 } satisfies Area;

@@ -3,5 +3,5 @@ import type { Area } from "../../shell";
 
 export default {
   nav: [{ section: "Administration", label: "Settings", to: "/settings", icon: Settings, need: "inspect" }],
-  routes: [{ path: "/settings", load: () => import("./SettingsPage"), need: "inspect" }],
+  routes: [{ path: "/settings", load: () => import("./SettingsPage"), manual: "cluster.md", need: "inspect" }],
 } satisfies Area;

@@ -1,4 +1,5 @@
 import { Suspense } from "react";
+import { ManualButton } from "../../../shell";
 import { capitalize, Page, Skeleton, useParam } from "../../../ui";
 import { InstanceStatus } from "../common";
 import { WithInstance } from "../WithInstance";
@@ -11,7 +12,11 @@ export default function WindowPage() {
   return (
     <WithInstance>
       {(instance) => (
-        <Page title={`${capitalize(view)} of ${instance.name}`} status={<InstanceStatus instance={instance} />}>
+        <Page
+          title={`${capitalize(view)} of ${instance.name}`}
+          status={<InstanceStatus instance={instance} />}
+          actions={<ManualButton />}
+        >
           <Suspense fallback={<Skeleton />}>
             <Guest instance={instance} view={view} />
           </Suspense>

@@ -1,0 +1,23 @@
+import { useMatches } from "@tanstack/react-router";
+import { CircleHelp } from "lucide-react";
+import { manualHref, useParam, useSearchParam } from "../ui";
+import type { PageRoute } from "./area";
+
+declare module "@tanstack/react-router" {
+  interface StaticDataRouteOption {
+    page?: PageRoute;
+  }
+}
+
+/** Opens the manual on the subject of the current page. In a new tab, so that a form or a terminal stays as it is. */
+export function ManualButton() {
+  const page = useMatches().at(-1)?.staticData.page;
+  const [tab] = useSearchParam("tab");
+  const kind = useParam("kind");
+  const href = manualHref(page?.manualByTab?.[kind || tab] ?? page?.manual);
+  return (
+    <a className="button quiet icon" href={href} target="_blank" rel="noreferrer" aria-label="Manual" title="Manual">
+      <CircleHelp />
+    </a>
+  );
+}
