@@ -59,8 +59,8 @@ async fn export(client: &Client, of: &str) -> Vec<u8> {
 /// Names of the volumes that an instance or a snapshot has, also through its profiles.
 async fn volumes(client: &Client, of: &str) -> Vec<String> {
     let devices = client.get(&format!("{INSTANCES}/{of}")).await.ok()["expanded_devices"].clone();
-    let sources = devices.as_object().unwrap().values().filter_map(|device| device["source"].as_str());
-    sources.map(str::to_owned).collect()
+    let disks = devices.as_object().unwrap().values().filter(|device| device["type"] == "disk");
+    disks.filter_map(|disk| disk["source"].as_str()).map(str::to_owned).collect()
 }
 
 #[tokio::test]
