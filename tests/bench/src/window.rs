@@ -126,16 +126,16 @@ fn requests_over(
     })
 }
 
-/// `goes_on` gets the number of requests so far.
+/// `should_continue` gets the number of requests so far.
 fn one_client(
     api: &Api,
     mut connection: Connection,
     client: usize,
-    goes_on: impl Fn(usize) -> bool,
+    should_continue: impl Fn(usize) -> bool,
     request: &BuildRequest,
 ) -> Result<Vec<Duration>> {
     let mut times = Vec::new();
-    while goes_on(times.len()) {
+    while should_continue(times.len()) {
         let (method, path, body) = request(client, value(times.len()));
         let body = body.to_string();
         let begun = Instant::now();

@@ -101,8 +101,8 @@ fn make_plan(world: &mut World, at: NodeId, id: InstanceId) {
     let node = &world.nodes[&at];
     let view = &node.replica.state;
     let actual = node.host.actual(id);
-    let on_its_way = view.instances.get(&id).and_then(|i| Some((i, i.placement.moving()?)));
-    if let Some((instance, moving)) = on_its_way {
+    let relocation = view.instances.get(&id).and_then(|i| Some((i, i.placement.moving()?)));
+    if let Some((instance, moving)) = relocation {
         if moving.to == Some(at) || moving.from == at && moving.stage() == Some(LiveStage::Stopping) {
             let moving = Some(Box::new(moving.clone()));
             let task = Task { desired: None, steps: Vec::new(), next: 0, waiting: false, failed: false, moving };

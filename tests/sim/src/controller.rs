@@ -42,18 +42,18 @@ pub(super) fn placement(world: &mut World) -> Result<(), String> {
 fn moves(world: &mut World, leader: NodeId) {
     let view = world.nodes[&leader].replica.state.clone();
     for instance in view.instances.values() {
-        let Some(on_its_way) = instance.placement.moving() else { continue };
+        let Some(moving) = instance.placement.moving() else { continue };
         let id = instance.id;
-        let target_epoch = on_its_way.target_epoch;
-        let command = match (on_its_way.to, basalt_scheduler::next_owner(&view, &NoLoad, instance)) {
+        let target_epoch = moving.target_epoch;
+        let command = match (moving.to, basalt_scheduler::next_owner(&view, &NoLoad, instance)) {
             (None, Some(Ok(node))) => InstanceCommand::AssignMove { id, target_epoch, node },
-            (None, Some(Err(why))) => InstanceCommand::AbortMove { id, target_epoch, reason: why.to_string() },
+            (None, Some(Err(why))) => InstanceCommand::AbortMove { id, target_epoch, reason: why.to_string().into() },
             (Some(node), _) if !view.online(node) => {
                 InstanceCommand::AbortMove { id, target_epoch, reason: "its target is offline".into() }
             }
             (Some(_), _)
-                if matches!(on_its_way.stage(), Some(LiveStage::Copying | LiveStage::Stopping))
-                    && !view.online(on_its_way.from) =>
+                if matches!(moving.stage(), Some(LiveStage::Copying | LiveStage::Stopping))
+                    && !view.online(moving.from) =>
             {
                 InstanceCommand::AbortMove { id, target_epoch, reason: "its source is offline".into() }
             }

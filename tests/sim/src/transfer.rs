@@ -100,7 +100,12 @@ pub(super) fn step(world: &mut World, at: NodeId, id: InstanceId) -> Result<(), 
             }
             Err(reason) => {
                 world.note(|| format!("{at} cannot pull {id}: {reason}"));
-                propose(world, at, id, Command::Instance(InstanceCommand::AbortMove { id, target_epoch, reason }));
+                propose(
+                    world,
+                    at,
+                    id,
+                    Command::Instance(InstanceCommand::AbortMove { id, target_epoch, reason: reason.into() }),
+                );
             }
         },
     }

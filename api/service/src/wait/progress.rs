@@ -23,7 +23,7 @@ pub(super) fn evacuation(view: &StateView, order: Timestamp) -> Option<String> {
     let (instance, trip) = view.instances.values().find_map(|i| Some((i, under_way(i)?)))?;
     let name = format!("{:?} in project {:?}", instance.name.as_str(), instance.project.as_str());
     Some(match (instance.placement.moving(), trip.stage) {
-        (Some(on_its_way), _) => match on_its_way.to.and_then(|node| view.members.get(&node)) {
+        (Some(moving), _) => match moving.to.and_then(|node| view.members.get(&node)) {
             Some(member) => format!("Migrating {name} to {}", member.name),
             None => format!("Migrating {name}"),
         },

@@ -105,7 +105,7 @@ mod tests {
 
     const OWNERS: [NodeId; 2] = [NodeId(1), NodeId(2)];
 
-    fn on_its_way(web: &Instance) -> Placement {
+    fn moving(web: &Instance) -> Placement {
         let Instance { target, project, name, spec, .. } = web.clone();
         Placement::Moving(Box::new(Move {
             from: OWNERS[0],
@@ -134,7 +134,7 @@ mod tests {
         web.placement = owner.clone();
         takeovers.begin(&web, &heartbeats);
         // The first copy was unusable. Then another leader continues.
-        for placement in [on_its_way(&web), owner, on_its_way(&web), new_owner] {
+        for placement in [moving(&web), owner, moving(&web), new_owner] {
             assert!(reported.try_recv().is_err());
             web.placement = placement;
             state.instances.insert(web.id, web.clone());

@@ -55,7 +55,7 @@ pub(super) fn notify(world: &mut World, at: NodeId, target: &Desired, message: M
     let epoch = target.epoch;
     let command = match message {
         Message::Report { phase, made, reason } => {
-            let reason = reason.unwrap_or_default();
+            let reason = reason.map(|problem| problem.text).unwrap_or_default();
             return report(world, at, target, target.run.request, Observed { phase, made, reason });
         }
         Message::JobEnded(request) => {
@@ -207,7 +207,7 @@ fn report(world: &mut World, at: NodeId, target: &Desired, request: u64, observe
         phase: observed.phase,
         made: observed.made,
         request,
-        reason: Some(observed.reason).filter(|reason| !reason.is_empty()),
+        reason: Some(observed.reason).filter(|reason| !reason.is_empty()).map(Into::into),
         at: world.clock(at).max(after_last),
     };
     propose(world, at, target.id, Command::Instance(InstanceCommand::Report { id: target.id, report }));
