@@ -6,7 +6,6 @@
 //! Ordinary stops and starts of a container take as long as those of a move, so they are recorded, too. Each guest has
 //! a file, because guests outlive the agent. Losing the file only makes the next estimate unknown.
 
-use std::collections::BTreeMap;
 use std::fs::File;
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};

@@ -1,6 +1,5 @@
 //! The volumes of a ZFS pool.
 
-use std::collections::BTreeSet;
 use std::path::Path;
 
 use async_trait::async_trait;
