@@ -34,11 +34,6 @@ impl Client {
         self.apply(Method::POST, path(instance).segment(name), Some(&wanted)).await
     }
 
-    /// Deletes a snapshot.
-    pub async fn delete_snapshot(&self, instance: &str, name: &str) -> Result<Operation> {
-        self.start(Method::DELETE, path(instance).segment(name), None::<&()>).await
-    }
-
     /// Restores the instance and its configuration. A running instance is stopped first and restarted afterwards. With
     /// `stateful`, a VM resumes from the memory in the snapshot.
     pub async fn restore_snapshot(&self, instance: &str, name: &str, stateful: bool) -> Result<Operation> {

@@ -1,13 +1,15 @@
 //! `basalt snapshot`.
 
+pub(crate) mod collection;
 mod volumes;
 
 use anyhow::{Result, bail};
-use basalt_client::Client;
+use basalt_client::{Client, Path};
 use basalt_types::ZERO_TIME;
 use basalt_types::instance::SnapshotPost;
 use clap::Subcommand;
 
+use crate::cmd::snapshot::collection::Snapshots;
 use crate::cmd::state;
 use crate::context::Context;
 use crate::output::{self, Output};
@@ -74,27 +76,13 @@ pub(crate) async fn run(context: &Context, command: Command) -> Result<()> {
     let client = context.client()?;
     match command {
         Command::Create { instance, name, expires, no_expiry, reuse, stateful, with_volumes } => {
-            if reuse && let Some(old) = name.as_deref() {
-                match client.delete_snapshot(&instance, old).await {
-                    Ok(operation) => {
-                        context.follow(&client, &operation, &format!("Deleting {instance}/{old}")).await?;
-                    }
-                    Err(error) if error.is_not_found() => {}
-                    Err(error) => return Err(error.into()),
-                }
-            }
             let expires_at = if no_expiry { Some(ZERO_TIME.to_owned()) } else { expires };
-            let wanted = SnapshotPost { name: name.unwrap_or_default(), expires_at, stateful, with_volumes };
-            let operation =
-                client.create_snapshot(&instance, &wanted).await.map_err(state::name_if_not_found(&instance))?;
-            let ended = context.follow(&client, &operation, &format!("Creating a snapshot of {instance}")).await?;
-            let url = ended.resources.as_ref().and_then(|r| r.get("instances_snapshots")?.first().cloned());
-            match url.as_deref().map(basalt_client::Path::last_name) {
-                Some(name) => context.say(format!("Created snapshot {name}")),
-                None => {
-                    bail!("the server did not return the name of the snapshot: see `basalt snapshot list {instance}`")
-                }
-            }
+            let take_named = async |name: &str| {
+                let wanted =
+                    SnapshotPost { name: name.to_owned(), expires_at: expires_at.clone(), stateful, with_volumes };
+                take(context, &client, &instance, &wanted).await
+            };
+            snapshots(context, &client, &instance).create(&name.unwrap_or_default(), reuse, take_named).await
         }
         Command::List { instance, output } => list(&client, &instance, output).await,
         Command::Show { instance, name } => {
@@ -111,11 +99,24 @@ pub(crate) async fn run(context: &Context, command: Command) -> Result<()> {
                     // Delete these first: after an interruption, a retry finds them through the instance's snapshot.
                     volumes::delete(context, &client, &instance, &name).await?;
                 }
-                let operation = client.delete_snapshot(&instance, &name).await?;
-                context.follow(&client, &operation, &format!("Deleting {instance}/{name}")).await?;
+                snapshots(context, &client, &instance).delete(&name).await?;
             }
             Ok(())
         }
+    }
+}
+
+fn snapshots<'a>(context: &'a Context, client: &'a Client, instance: &'a str) -> Snapshots<'a> {
+    Snapshots { context, client, owner: instance, path: Path::of("instances").segment(instance).segment("snapshots") }
+}
+
+/// Takes a snapshot and returns its name.
+async fn take(context: &Context, client: &Client, instance: &str, wanted: &SnapshotPost) -> Result<String> {
+    let operation = client.create_snapshot(instance, wanted).await.map_err(state::name_if_not_found(instance))?;
+    let ended = context.follow(client, &operation, &format!("Creating a snapshot of {instance}")).await?;
+    match ended.resources.as_ref().and_then(|resources| resources.get("instances_snapshots")?.first()) {
+        Some(url) => Ok(Path::last_name(url)),
+        None => bail!("the server did not return the name of the snapshot: see `basalt snapshot list {instance}`"),
     }
 }
 

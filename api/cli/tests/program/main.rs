@@ -11,6 +11,7 @@ mod manpage;
 mod output;
 mod remotes;
 mod server;
+mod snapshots;
 mod storage;
 mod streams;
 mod trust;

@@ -17,6 +17,8 @@ use parking_lot::Mutex;
 use serde_json::{Value, json};
 use tokio::sync::watch;
 
+use crate::snapshots::{self, Snapshots};
+
 /// A command that edits an object, the path of the object, and an input with an unknown nested field.
 pub(crate) type Edited = (&'static [&'static str], &'static str, Option<(&'static str, &'static str)>);
 
@@ -64,6 +66,7 @@ pub(crate) struct Server {
     initialised: Arc<Mutex<bool>>,
     /// Number of the next `PUT`s before which somebody else changes the object.
     pub(crate) overtaken: Arc<Mutex<usize>>,
+    pub(crate) snapshots: Arc<Mutex<Snapshots>>,
     pub(crate) exit: Arc<watch::Sender<Option<i64>>>,
 }
 
@@ -135,19 +138,20 @@ async fn silent(mut socket: WebSocket) {
     while socket.recv().await.is_some() {}
 }
 
-fn sync(metadata: Value) -> Response {
+pub(crate) fn sync(metadata: Value) -> Response {
     Json(json!({"type": "sync", "status": "Success", "status_code": 200, "error_code": 0, "metadata": metadata}))
         .into_response()
 }
 
-fn started(metadata: Value) -> Response {
+pub(crate) fn started(metadata: Value) -> Response {
     let operation = json!({"id": OPERATION.rsplit('/').next(), "status": "Running", "status_code": 103,
                            "metadata": metadata, "resources": resources()});
     Json(json!({"type": "async", "operation": OPERATION, "metadata": operation})).into_response()
 }
 
 fn resources() -> Value {
-    json!({"instances": ["/1.0/instances/calm-otter"], "backups": ["/1.0/backups/backup0"]})
+    json!({"instances": ["/1.0/instances/calm-otter"], "backups": ["/1.0/backups/backup0"],
+           "instances_snapshots": ["/1.0/snapshots/s"], "storage_volume_snapshots": ["/1.0/snapshots/s"]})
 }
 
 /// The file of a backup. The connection breaks within that of the instance `cut`.
@@ -160,7 +164,7 @@ fn backup(path: &str) -> Response {
     ([("content-disposition", "attachment;filename=c1.tar.gz")], body).into_response()
 }
 
-fn failed(code: u16, text: &str) -> Response {
+pub(crate) fn failed(code: u16, text: &str) -> Response {
     let body = json!({"type": "error", "error_code": code, "error": text, "metadata": null});
     (http_code(code), Json(body)).into_response()
 }
@@ -184,7 +188,10 @@ async fn answer(State(server): State<Server>, request: Request) -> Response {
         return failed(412, "ETag doesn't match: \"a\" is not \"b\"");
     }
     if plain == "/1.0" {
-        let environment = json!({"storage_supported_drivers": [{"Name": "dir"}], "basalt_version": "0.1.0"});
+        let mut environment = json!({"storage_supported_drivers": [{"Name": "dir"}], "basalt_version": "0.1.0"});
+        if *server.initialised.lock() {
+            environment["certificate"] = "PEM".into();
+        }
         return sync(json!({"environment": environment}));
     }
     if plain == "/1.0/metadata/configuration" {
@@ -204,6 +211,9 @@ async fn answer(State(server): State<Server>, request: Request) -> Response {
     }
     if !*server.initialised.lock() {
         return failed(503, "not initialised: run `basalt init`");
+    }
+    if let Some((_, name)) = plain.split_once(snapshots::COLLECTION) {
+        return server.snapshots.lock().answer(&method, name.trim_prefix('/'), &body);
     }
     if let Some(answer) = half_a_pool(&path).or_else(|| moves(&plain)) {
         return answer;

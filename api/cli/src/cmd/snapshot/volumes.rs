@@ -3,13 +3,14 @@
 use std::collections::BTreeMap;
 
 use anyhow::{Context as _, Result, bail};
-use basalt_client::{Client, Method, Path};
+use basalt_client::{Client, Path};
 use basalt_types::Map;
 use basalt_types::instance::Instance;
 use basalt_types::volume::{Snapshot, Volume};
 use time::OffsetDateTime;
 use time::format_description::well_known::Rfc3339;
 
+use super::collection::Snapshots;
 use crate::cmd::state;
 use crate::context::Context;
 use crate::output;
@@ -160,9 +161,8 @@ pub(super) async fn delete(context: &Context, client: &Client, instance: &str, n
     let found = client.instance(instance).await.map_err(state::name_if_not_found(instance))?.value;
     for volume in attached(client, &found, name).await? {
         let Some(name) = &volume.snapshot else { continue };
-        let operation =
-            client.start(Method::DELETE, volume.path.segment("snapshots").segment(name), None::<&()>).await?;
-        context.follow(client, &operation, &format!("Deleting {}/{name}", volume.name)).await?;
+        let path = volume.path.segment("snapshots");
+        Snapshots { context, client, owner: &volume.name, path }.delete(name).await?;
     }
     Ok(())
 }

@@ -10,6 +10,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{Custom, VolumeArgs};
 use crate::cmd::object;
+use crate::cmd::snapshot::collection::Snapshots;
 use crate::context::Context;
 use crate::output::{self, Output};
 use crate::table::{Column, Table, chosen};
@@ -92,18 +93,16 @@ impl Custom {
 pub(super) async fn run(context: &Context, client: &Client, command: Command) -> Result<()> {
     match command {
         Command::Create { of, name, description, expires, no_expiry, reuse } => {
-            if reuse && let Some(old) = name.as_deref() {
-                match delete(context, client, &of, old).await {
-                    Err(error) if is_not_found(&error) => {}
-                    ended => ended?,
-                }
-            }
             let expires_at = if no_expiry { Some(ZERO_TIME.to_owned()) } else { expires };
-            let wanted = SnapshotPost { name: name.unwrap_or_default(), description, expires_at };
-            let operation = client.start(Method::POST, of.snapshots(), Some(&wanted)).await?;
-            let activity = format!("Creating a snapshot of {}", of.volume);
-            let ended = context.follow(client, &operation, &activity).await?;
-            context.say(format!("Created snapshot {}", name_of(&ended)?))
+            let take_named = async |name: &str| {
+                let wanted = SnapshotPost {
+                    name: name.to_owned(),
+                    description: description.clone(),
+                    expires_at: expires_at.clone(),
+                };
+                take(context, client, &of, &wanted).await
+            };
+            snapshots(context, client, &of).create(&name.unwrap_or_default(), reuse, take_named).await
         }
         Command::List { of, columns, output } => {
             let columns = chosen(COLUMNS, &columns, "storage volume snapshot list")?;
@@ -121,7 +120,7 @@ pub(super) async fn run(context: &Context, client: &Client, command: Command) ->
         }
         Command::Delete { of, names } => {
             for name in names {
-                delete(context, client, &of, &name).await?;
+                snapshots(context, client, &of).delete(&name).await?;
             }
             Ok(())
         }
@@ -140,13 +139,15 @@ pub(super) fn editable(snapshot: Snapshot) -> Editable {
     Editable { description: snapshot.description, expires_at: snapshot.expires_at.unwrap_or_default() }
 }
 
-async fn delete(context: &Context, client: &Client, of: &Custom, name: &str) -> Result<()> {
-    let operation = client.start(Method::DELETE, of.snapshots().segment(name), None::<&()>).await?;
-    context.follow(client, &operation, &format!("Deleting {}/{name}", of.volume)).await.map(drop)
+fn snapshots<'a>(context: &'a Context, client: &'a Client, of: &'a Custom) -> Snapshots<'a> {
+    Snapshots { context, client, owner: &of.volume, path: of.snapshots() }
 }
 
-fn is_not_found(error: &anyhow::Error) -> bool {
-    error.downcast_ref::<basalt_client::Error>().is_some_and(basalt_client::Error::is_not_found)
+/// Takes a snapshot and returns its name.
+async fn take(context: &Context, client: &Client, of: &Custom, wanted: &SnapshotPost) -> Result<String> {
+    let operation = client.start(Method::POST, of.snapshots(), Some(wanted)).await?;
+    let ended = context.follow(client, &operation, &format!("Creating a snapshot of {}", of.volume)).await?;
+    name_of(&ended).map(str::to_owned)
 }
 
 /// The name that the server has chosen, from the resources of an operation.
