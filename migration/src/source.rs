@@ -35,7 +35,8 @@ pub async fn pass(ctx: &Context, view: &ClusterState, instance: &Instance, movin
         Err(why) => {
             tracing::warn!(instance = %instance.name, %why, "cannot stop the guest; aborting the move");
             ctx.metrics.failures.inc();
-            InstanceCommand::AbortMove { id, target_epoch, reason: recorded(view, id, ctx.me, &why.to_string()) }
+            let reason = recorded(view, id, ctx.me, &why.to_string()).into();
+            InstanceCommand::AbortMove { id, target_epoch, reason }
         }
     };
     match ctx.cluster.propose(Command::Instance(command)).await {

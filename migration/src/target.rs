@@ -17,10 +17,11 @@ use std::time::{Duration, Instant};
 
 use basalt_model::command::InstanceCommand;
 use basalt_model::instance::{Instance, Intent, Kind, Live, LiveStage, Move};
+use basalt_model::reason::{Cause, Problem, TARGET_RESTARTED};
 use basalt_model::{Command, InstanceId, PoolName, ProposeError, Rejected, StateView};
 use basalt_pools::layout;
 use basalt_port::transfer::Rounds;
-use basalt_step::user_error::recorded;
+use basalt_step::user_error::recorded_reason;
 use basalt_step::{Pass, StepError};
 use basalt_storage::{NewVolume, Point, Progress, Selection, Store};
 use basalt_transfer::volume::{self, Source, snapshots};
@@ -63,12 +64,11 @@ pub async fn pass(agent: &Arc<dyn Agent>, view: &StateView, instance: &Instance,
         }
         // It is unknown whether the guest was asked to stop.
         Err(why @ StepError::NoQuorum(_)) => return Pass::Later(why),
-        Err(reason) => {
+        Err(why) => {
             ctx.downtimes.forget(instance.id);
-            let reason = reason.to_string();
-            tracing::warn!(instance = %instance.name, reason, "cannot complete the move; aborting it");
+            tracing::warn!(instance = %instance.name, reason = why.to_string(), "cannot complete the move; aborting it");
             ctx.metrics.failures.inc();
-            let reason = recorded(view, instance.id, ctx.me, &reason);
+            let reason = recorded_reason(view, instance.id, ctx.me, &why.problems());
             let id = instance.id;
             let target_epoch = moving.target_epoch;
             Command::Instance(InstanceCommand::AbortMove { id, target_epoch, reason })
@@ -85,7 +85,7 @@ pub async fn pass(agent: &Arc<dyn Agent>, view: &StateView, instance: &Instance,
         Err(ProposeError::Rejected(why)) => {
             let id = instance.id;
             let target_epoch = moving.target_epoch;
-            let abort = InstanceCommand::AbortMove { id, target_epoch, reason: why.to_string() };
+            let abort = InstanceCommand::AbortMove { id, target_epoch, reason: why.to_string().into() };
             match ctx.cluster.propose(Command::Instance(abort)).await {
                 Ok(_) | Err(ProposeError::Rejected(_)) => Pass::Again,
                 Err(error) => Pass::Later(error.into()),
@@ -132,7 +132,7 @@ async fn receive_instance(
         && matches!(moving.stage(), Some(LiveStage::Stopping | LiveStage::Stopped))
     {
         // The guest would be down for the whole transfer.
-        return Err(Move::TARGET_RESTARTED.into());
+        return Err(Problem::new(Cause::TargetRestarted, TARGET_RESTARTED).into());
     }
     moving_volumes.seed(view, instance).await?;
     if moving.stage() != Some(LiveStage::Lost) {

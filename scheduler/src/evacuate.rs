@@ -13,9 +13,10 @@ mod next;
 
 use basalt_model::command::{EvacuationStep, InstanceCommand};
 use basalt_model::evacuation::{Evacuation, Stage, Task};
-use basalt_model::instance::{Instance, Intent, LiveStage, Move, MovePlan, Phase, Placement, StopMode};
+use basalt_model::instance::{Instance, Intent, LiveStage, MovePlan, Phase, Placement, Report, StopMode};
 use basalt_model::member::Duty;
 use basalt_model::port::Liveness;
+use basalt_model::reason::Cause;
 use basalt_model::{ClusterState, Command, InstanceId, NodeId, Timestamp, keys};
 
 use self::action::{paused_blocker, request_elsewhere};
@@ -153,7 +154,7 @@ impl Planner<'_> {
         };
         let id = instance.id;
         let target_epoch = moving.target_epoch;
-        Some(Command::Instance(InstanceCommand::AbortMove { id, target_epoch, reason }))
+        Some(Command::Instance(InstanceCommand::AbortMove { id, target_epoch, reason: reason.into() }))
     }
 
     /// Leaves an instance on its offline member. A guest that was stopped for the move starts again when the member is
@@ -188,7 +189,7 @@ impl Planner<'_> {
         };
         // A guest that had shut down by itself before the move is not expected to run.
         let failed = if evacuation.starts && is_down {
-            Some(report.and_then(|r| r.reason.clone()).unwrap_or_else(|| "it did not start".into()))
+            Some(report.and_then(Report::reason_text).unwrap_or_else(|| "it did not start".into()))
         } else {
             evacuation.failed.clone()
         };
@@ -223,7 +224,7 @@ impl Planner<'_> {
             Some(_) | None if !instance.settled() => StopProgress::Stopping,
             Some(Phase::Stopped | Phase::Failed) => StopProgress::Stopped,
             Some(Phase::Running | Phase::Frozen) if instance.run.stop.force => {
-                let reason = instance.current_report().and_then(|r| r.reason.clone());
+                let reason = instance.current_report().and_then(Report::reason_text);
                 StopProgress::CannotStop(reason.unwrap_or_else(|| "it cannot be stopped".into()))
             }
             Some(Phase::Running | Phase::Frozen) => StopProgress::NeedsStop(self.stop_mode(instance, true)),
@@ -244,7 +245,7 @@ impl Planner<'_> {
         if let Some(why) = &instance.pending.move_failed
             && !retries
         {
-            return abandon_move(instance, evacuation, why, self.now);
+            return abandon_move(instance, evacuation, &why.to_string(), self.now);
         }
         let plan = MovePlan {
             target: if to == Some(evacuation.origin) {
@@ -298,7 +299,7 @@ fn has_ended(instance: &Instance) -> bool {
 
 /// Whether the last move was aborted only because the agent of its target restarted.
 fn was_interrupted(instance: &Instance) -> bool {
-    instance.pending.move_failed.as_deref() == Some(Move::TARGET_RESTARTED)
+    instance.pending.move_failed.as_ref().is_some_and(|reason| reason.has(Cause::TargetRestarted))
 }
 
 /// Whether a guest runs, or is about to.

@@ -1,7 +1,5 @@
 //! The error type of the ports.
 
-use basalt_model::MemberName;
-
 /// Error of a node port.
 #[derive(Debug, thiserror::Error)]
 pub enum PortError {
@@ -23,12 +21,4 @@ pub enum PortError {
     NoSpace(String),
     #[error("{0}")]
     Internal(String),
-}
-
-/// Prefix of the hint that [`with_hint`] appends to an error message.
-pub const HINT: &str = " (the log of member ";
-
-/// Appends a hint that the details of the error are in the log of `member`.
-pub fn with_hint(reason: &str, member: &MemberName) -> String {
-    format!("{reason}{HINT}{member} has the details)")
 }

@@ -6,6 +6,7 @@ use std::net::IpAddr;
 use basalt_model::backup::{Backup, Subject};
 use basalt_model::instance::{Instance, Kind, Phase};
 use basalt_model::member::Health;
+use basalt_model::reason::Cause;
 use basalt_model::snapshot::Snapshot;
 use basalt_model::{InstanceId, NodeId, StateView, Timestamp, VolumeId, keys};
 use basalt_port::{LiveInterface, LiveState, clock};
@@ -31,7 +32,7 @@ pub fn status(view: &StateView, instance: &Instance) -> Status {
     }
     let Some(report) = instance.current_report() else { return Status::Stopped };
     match report.phase {
-        Phase::Running if report.reason.as_deref() == Some(basalt_model::instance::UNRESPONSIVE) => Status::Error,
+        Phase::Running if report.has(Cause::Unresponsive) => Status::Error,
         Phase::Running => Status::Running,
         Phase::Frozen => Status::Frozen,
         Phase::Stopped => Status::Stopped,
@@ -331,7 +332,7 @@ mod tests {
         let generation = Generation(1);
         let at = Timestamp(1);
         instance.placement = Placement::On { node: NodeId(1), epoch };
-        let reason = Some("no such init".to_owned());
+        let reason = Some("no such init".into());
         instance.report = Some(Report { epoch, generation, phase: Phase::Failed, made: true, request: 1, reason, at });
         let view = StateView::new(Version(1), Arc::new(ClusterState::default()));
         assert_eq!(status(&view, &instance), Status::Stopped);

@@ -27,7 +27,7 @@ use crate::context::TaskContext;
 use crate::error::Error;
 use crate::operation::Handle;
 
-pub use configuration::{Outcome, configured, is_older, news, waits_for_start, without_older};
+pub use configuration::{Outcome, configured, is_older, news, without_older};
 pub use failover::{Fate, taken_over};
 pub use root::{moved, not_started, rebuilt, restored};
 pub use transfer::{following, rounds, transferred};
@@ -132,7 +132,7 @@ fn creation(view: &StateView, instance: &Instance, handle: &Handle) -> Option<Re
         handle.progress(PROGRESS, format!("Creating the root file system on {owner}"));
         return None;
     };
-    let why = || report.reason.clone().unwrap_or_else(|| "the member gave no reason".into());
+    let why = || report.reason_text().unwrap_or_else(|| "the member gave no reason".into());
     match report.phase {
         Phase::Failed if !report.made => Some(Err(Error::Refused(format!("Failed creating instance: {}", why())))),
         Phase::Failed => Some(Ok(Creation::NotStarted(format!("Failed to start: {}", why())))),
@@ -203,7 +203,7 @@ pub async fn settled(tasks: &TaskContext, id: InstanceId, request: u64, wanted: 
         Some(match (report.phase == wanted, &report.reason) {
             (true, None) => Ok(()),
             // The instance may be running, but not as requested: a restart was refused, for example.
-            (_, Some(why)) => Err(Error::Refused(why.clone())),
+            (_, Some(why)) => Err(Error::Refused(why.to_string())),
             (false, None) if report.phase == Phase::Failed => Err(Error::Refused("instance failed: see log".into())),
             // The instance ended, or a later request replaced this one.
             (false, None) => Ok(()),
@@ -223,7 +223,7 @@ pub async fn gone(tasks: &TaskContext, id: InstanceId, request: u64) -> Result<(
             return Some(Err(lost));
         }
         let report = instance.current_report().filter(|r| r.request >= request && r.phase == Phase::Failed)?;
-        report.reason.clone().map(|why| Err(Error::Refused(why)))
+        report.reason_text().map(|why| Err(Error::Refused(why)))
     })
     .await
 }

@@ -3,7 +3,8 @@
 
 use basalt_model::Command;
 use basalt_model::command::InstanceCommand;
-use basalt_model::instance::{Report, UNRESPONSIVE};
+use basalt_model::instance::Report;
+use basalt_model::reason::{Cause, Problem};
 use serde_json::{Value, json};
 
 use crate::world::World;
@@ -107,7 +108,8 @@ async fn a_guest_whose_engine_hangs_is_not_shown_as_running() {
     world.create("web", true).await;
     let state = world.state();
     let instance = state.instances.values().next().unwrap();
-    for (reason, status) in [(Some(UNRESPONSIVE.to_owned()), "Error"), (None, "Running")] {
+    for (reason, status) in [(Some(Problem::new(Cause::Unresponsive, "no answer").into()), "Error"), (None, "Running")]
+    {
         let report = Report { reason, ..instance.report.clone().unwrap() };
         world.propose(Command::Instance(InstanceCommand::Report { id: instance.id, report })).await;
         assert_eq!(world.client().get("/1.0/instances/web").await.ok()["status"], status);

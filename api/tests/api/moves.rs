@@ -6,6 +6,7 @@ use std::time::Duration;
 use basalt_model::command::InstanceCommand;
 use basalt_model::evacuation::Stage;
 use basalt_model::instance::LiveStage;
+use basalt_model::reason::{Cause, Problem};
 use basalt_model::target::Target;
 use basalt_model::{Command, NodeId, Timestamp};
 use basalt_port::{Downtime, LiveState};
@@ -100,7 +101,7 @@ async fn a_move_that_loses_an_agent_says_what_became_of_the_guest() {
         if loses_source {
             world.propose(offline(1)).await;
         }
-        let reason = basalt_model::instance::Move::TARGET_RESTARTED.to_owned();
+        let reason = Problem::new(Cause::TargetRestarted, "restarted").into();
         world.propose(Command::Instance(InstanceCommand::AbortMove { id, target_epoch, reason })).await;
         let why = world.client().fails(moving).await;
         assert!(why.contains(expected), "{why}");

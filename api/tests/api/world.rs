@@ -264,12 +264,13 @@ impl World {
                 doctor: Arc::new(FakeDoctor { telemetry: telemetry.clone() }),
                 membership: Arc::new(Facts(cluster.clone())),
                 https: remotes.clone(),
+                peers: Arc::new(peers.of(NodeId(number))),
                 version: "0.1.0".into(),
                 listen,
                 cluster_listen: "0.0.0.0:8444".parse().unwrap(),
                 state_dir,
             };
-            let api = Api::new(tasks, ports, Arc::new(peers.of(NodeId(number))), prometheus::Registry::new());
+            let api = Api::new(tasks, ports, prometheus::Registry::new());
             let router = basalt_api::router(&api);
             peers.add(NodeId(number), router.clone());
             let socket = directory.path().join(format!("{number}.socket"));
@@ -423,7 +424,7 @@ fn next(view: &StateView, instance: &Instance) -> Option<Command> {
         let held = instance.report.clone()?;
         let phase = Phase::Stopped;
         let at = basalt_port::clock::now();
-        let reason = instance.name.as_str().starts_with("full").then(|| "no space".to_owned());
+        let reason = instance.name.as_str().starts_with("full").then(|| "no space".into());
         let report = Report { phase, request: restore.request, reason, at, ..held };
         return Some(Command::Instance(InstanceCommand::Report { id, report }));
     }
@@ -437,7 +438,7 @@ fn next(view: &StateView, instance: &Instance) -> Option<Command> {
         phase,
         made,
         request: instance.run.request,
-        reason: reason.map(str::to_owned),
+        reason: reason.map(Into::into),
         at: basalt_port::clock::now(),
     };
     if instance.is_being_rebuilt() && instance.name.as_str().starts_with("full") {
@@ -463,7 +464,7 @@ fn followed(instance: &Instance) -> Option<Command> {
         return Some(Command::Instance(InstanceCommand::UpdateSpec { id, expect: None, spec }));
     }
     let refuses = limited && (name.starts_with("rigid") || name.starts_with("contested"));
-    let reason = refuses.then(|| "no such CPU".to_owned());
+    let reason = refuses.then(|| "no such CPU".into());
     let report = Report { generation, reason, at: basalt_port::clock::now(), ..held.clone() };
     Some(Command::Instance(InstanceCommand::Report { id, report }))
 }

@@ -316,7 +316,7 @@ async fn resume_if_aborted(ctx: &Context, migration_id: OutgoingId) {
 pub(super) async fn abort(ctx: &Context, migration_id: OutgoingId, why: &str) {
     let OutgoingId { id, target_epoch } = migration_id;
     loop {
-        let reason = recorded(&ctx.cluster.view(), id, ctx.me, why);
+        let reason = recorded(&ctx.cluster.view(), id, ctx.me, why).into();
         let abort = InstanceCommand::AbortMove { id, target_epoch, reason };
         match ctx.cluster.propose(Command::Instance(abort)).await {
             Ok(_) | Err(ProposeError::Rejected(_)) => return,

@@ -13,6 +13,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
+use basalt_model::reason::{Cause, NEVER_ARRIVED, Problem};
 use basalt_model::volume::Volume;
 use basalt_model::{Cluster, ClusterState, VolumeId};
 use basalt_step::StepError;
@@ -116,7 +117,7 @@ impl IncomingVolumes {
     pub async fn accept(&self, store: &Store, to: &NewVolume) -> Result<(), StepError> {
         let offer = tokio::time::timeout(TIMEOUT, self.next(to.id)).await;
         let Ok(Offer { content, mut filled }) = offer else {
-            return Err(basalt_pools::NEVER_ARRIVED.into());
+            return Err(Problem::new(Cause::NeverArrived, NEVER_ARRIVED).into());
         };
         let fill = async {
             match store.volumes.on_state_disk() {

@@ -247,7 +247,10 @@ impl Failover {
                 (Err(why), _) => drop(stranded.insert(cause(instance), message(&why))),
                 // Its last attempt was refused or aborted a moment ago.
                 (Ok(_), Some(tried)) => {
-                    let why = tried.refused.clone().or_else(|| instance.pending.move_failed.clone());
+                    let why = tried
+                        .refused
+                        .clone()
+                        .or_else(|| instance.pending.move_failed.as_ref().map(ToString::to_string));
                     stranded.extend(why.map(|why| (cause(instance), message(&why))));
                 }
                 (Ok(to), None) => {

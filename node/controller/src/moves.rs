@@ -72,19 +72,19 @@ fn next(
         None => match choice(view, liveness, &move_request(view, instance)?) {
             Ok(Choice { node, why }) => Some(InstanceCommand::Choose { id, epoch: target_epoch, node, why }),
             Err(why) if why.passing() && may_wait(id, target_epoch) => None,
-            Err(why) => Some(InstanceCommand::AbortMove { id, target_epoch, reason: why.to_string() }),
+            Err(why) => Some(InstanceCommand::AbortMove { id, target_epoch, reason: why.to_string().into() }),
         },
         // The target may have received everything already. Then its report comes too late, and it deletes its copy.
         Some(node) if !view.online(node) => {
             let name = view.members.get(&node).map(|m| m.name.to_string()).unwrap_or_default();
-            let reason = format!("target member {name} is offline");
+            let reason = format!("target member {name} is offline").into();
             Some(InstanceCommand::AbortMove { id, target_epoch, reason })
         }
         Some(_)
             if matches!(moving.stage(), Some(LiveStage::Copying | LiveStage::Stopping | LiveStage::Paused))
                 && !view.online(moving.from) =>
         {
-            let reason = "its member went offline before sending the final changes".to_owned();
+            let reason = "its member went offline before sending the final changes".into();
             Some(InstanceCommand::AbortMove { id, target_epoch, reason })
         }
         // Another member can take over: see `failover`.
@@ -93,7 +93,7 @@ fn next(
                 && !matches!(moving.stage(), Some(LiveStage::Sent | LiveStage::Lost))
                 && !view.online(moving.from) =>
         {
-            Some(InstanceCommand::AbortMove { id, target_epoch, reason: "its member is lost".to_owned() })
+            Some(InstanceCommand::AbortMove { id, target_epoch, reason: "its member is lost".into() })
         }
         Some(_) => None,
     }
@@ -155,7 +155,7 @@ mod tests {
         assert!(commands(&view, &Silent, &mut waiting, start + TARGET_TIMEOUT / 2).is_empty());
         let late = commands(&view, &Silent, &mut waiting, start + TARGET_TIMEOUT);
         let [InstanceCommand::AbortMove { reason, .. }] = &late[..] else { panic!("{late:?}") };
-        assert!(reason.contains("node2: silent for 5 s"), "{reason}");
+        assert!(reason.to_string().contains("node2: silent for 5 s"), "{reason}");
         commands(&moving(Health::Online, Some(NodeId(2)), None), &Silent, &mut waiting, start);
         assert!(waiting.is_empty());
     }

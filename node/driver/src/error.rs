@@ -1,6 +1,7 @@
 //! Errors of drivers.
 
 use basalt_model::InstanceId;
+use basalt_model::reason::{Cause, Problem};
 
 /// The `doing` text of errors from a live update of a guest.
 pub const CHANGE: &str = "change the running instance";
@@ -33,6 +34,15 @@ pub enum Error {
     /// The spec asks for something that this driver cannot do; the text names the key.
     #[error("{0}")]
     Unsupported(String),
+    /// Saved memory would be larger than its limit.
+    #[error("{0}")]
+    OverLimit(String),
+    /// A change applies to the running guest only at its next start.
+    #[error("{doing} of instance {id}: {detail}")]
+    Deferred { id: InstanceId, doing: &'static str, detail: String },
+    /// Several changes were not applied to a running guest.
+    #[error("{}", Problem::join(&problems_of_changes(.0)))]
+    Changes(Vec<Error>),
     /// A step on the host failed. `detail` is the end of the engine's own log, if there is one.
     #[error("{doing} of instance {id}: {detail}")]
     Step {
@@ -45,41 +55,66 @@ pub enum Error {
 }
 
 impl Error {
-    /// Combines the failed changes of a running guest into one error that names each. `None` if none failed.
-    ///
-    /// The variant says whether the guest could start again: see [`Error::Host`] and [`Error::Unsupported`].
-    pub fn of_changes(id: InstanceId, mut failed: Vec<Error>) -> Option<Error> {
-        if failed.len() < 2 {
-            return failed.pop();
+    /// Combines the failed changes of a running guest into one error. `None` if none failed.
+    pub fn of_changes(mut failed: Vec<Error>) -> Option<Error> {
+        if failed.len() < 2 { failed.pop() } else { Some(Error::Changes(failed)) }
+    }
+
+    /// Whether a new start of the guest would fail, too.
+    pub fn prevents_start(&self) -> bool {
+        if let Error::Changes(failed) = self {
+            return failed.iter().any(Error::prevents_start);
         }
-        let reported = |error: &Error| match error {
-            Error::Step { doing, detail, .. } if *doing == CHANGE => detail.clone(),
-            other => other.user_message(),
-        };
-        let detail = failed.iter().map(reported).collect::<Vec<_>>().join("; ");
-        Some(if failed.iter().any(|error| matches!(error, Error::Unsupported(_))) {
-            Error::Unsupported(detail)
-        } else if failed.iter().any(|error| matches!(error, Error::Host(_))) {
-            Error::Host(detail)
-        } else {
-            Error::Step { id, doing: CHANGE, detail, source: None }
-        })
+        matches!(self, Error::Host(_) | Error::Unsupported(_))
+    }
+
+    /// Returns one problem for each failed change, with the texts of [`Error::user_message`].
+    pub fn problems(&self) -> Vec<Problem> {
+        if let Error::Changes(failed) = self {
+            return problems_of_changes(failed);
+        }
+        vec![Problem::new(self.problem_cause(), self.user_message())]
+    }
+
+    fn problem_cause(&self) -> Cause {
+        if matches!(self, Error::Deferred { .. }) { Cause::Deferred } else { Cause::Other }
     }
 
     /// Returns the message for users. It omits the instance's ID where possible.
     pub fn user_message(&self) -> String {
         match self {
             Error::Timeout { secs, .. } => format!("it did not stop within {secs} s; use force to kill it"),
-            Error::Step { doing, detail, .. } => format!("could not {doing}: {detail}"),
+            Error::Step { doing, detail, .. } | Error::Deferred { doing, detail, .. } => {
+                format!("could not {doing}: {detail}")
+            }
             Error::NotFound { .. }
             | Error::NotRunning { .. }
             | Error::Frozen { .. }
             | Error::NoAgent { .. }
             | Error::Epoch { .. }
             | Error::Host(_)
-            | Error::Unsupported(_) => self.to_string(),
+            | Error::Unsupported(_)
+            | Error::OverLimit(_)
+            | Error::Changes(_) => self.to_string(),
         }
     }
+}
+
+/// Returns one problem for each failed change. At most the first one says what was being done.
+fn problems_of_changes(failed: &[Error]) -> Vec<Problem> {
+    let problem = |error: &Error| match error {
+        Error::Step { doing: CHANGE, detail, .. } | Error::Deferred { doing: CHANGE, detail, .. } => {
+            Problem::new(error.problem_cause(), detail)
+        }
+        other => Problem::new(other.problem_cause(), other.user_message()),
+    };
+    let mut problems: Vec<Problem> = failed.iter().map(problem).collect();
+    if let Some(first) = problems.first_mut()
+        && !failed.iter().any(Error::prevents_start)
+    {
+        first.text = format!("could not {CHANGE}: {}", first.text);
+    }
+    problems
 }
 
 #[cfg(test)]
@@ -90,9 +125,9 @@ mod tests {
     fn all_failed_changes_are_reported() {
         let id = InstanceId(uuid::Uuid::nil());
         let step = |doing, detail: &str| Error::Step { id, doing, detail: detail.into(), source: None };
-        let reported = |failed| Error::of_changes(id, failed).map(|error| error.user_message());
+        let reported = |failed| Error::of_changes(failed).map(|error| error.user_message());
         assert_eq!(reported(Vec::new()), None);
-        let waits = || step(CHANGE, "device a: at its next start");
+        let waits = || Error::Deferred { id, doing: CHANGE, detail: "device a: at its next start".into() };
         assert_eq!(
             reported(vec![waits()]).unwrap(),
             "could not change the running instance: device a: at its next start"
@@ -101,9 +136,9 @@ mod tests {
         let expected =
             "could not change the running instance: could not apply limits.memory: no; device a: at its next start";
         assert_eq!(both, expected);
-        let refused = Error::of_changes(id, vec![waits(), Error::Unsupported("device b: no bridge".into())]);
-        // A restart must not stop the guest.
-        let Some(Error::Unsupported(why)) = &refused else { panic!("{refused:?}") };
-        assert_eq!(why, "device a: at its next start; device b: no bridge");
+        let refused = Error::of_changes(vec![waits(), Error::Unsupported("device b: no bridge".into())]).unwrap();
+        assert!(refused.prevents_start() && !waits().prevents_start());
+        let deferred = Problem::new(Cause::Deferred, "device a: at its next start");
+        assert_eq!(refused.problems(), [deferred, Problem::other("device b: no bridge")]);
     }
 }

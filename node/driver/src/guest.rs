@@ -9,6 +9,7 @@ use basalt_model::device::{self, DiskIo, DiskLimits, FileKind, Ipvlan, MountOpti
 use basalt_model::hardware::Nodes;
 use basalt_model::id_map::HostIds;
 use basalt_model::instance::Engine;
+use basalt_model::reason::Problem;
 use basalt_model::{Epoch, Generation, InstanceId, Mac, Timestamp};
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
@@ -370,9 +371,6 @@ impl GuestSpec {
     }
 }
 
-/// Prefix of [`GuestStatus::failure`] if the guest runs, but its operating system has crashed.
-pub const CRASHED: &str = "the guest's system has crashed";
-
 /// Run state of a guest.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum State {
@@ -400,7 +398,7 @@ pub struct GuestStatus {
     pub same_boot: bool,
     /// Reason for an abnormal state: the engine failed, the engine paused the guest by itself, or the running guest's
     /// operating system crashed.
-    pub failure: Option<String>,
+    pub failure: Option<Problem>,
 }
 
 /// Source of information about a running guest's interfaces.

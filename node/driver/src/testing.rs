@@ -213,7 +213,7 @@ pub async fn saving<D: InstanceDriver + ?Sized>(driver: &D, guest: &mut GuestSpe
     let memory = driver.stateful().expect("its memory can be saved");
     let state = async || (status(driver, id).await.state, memory.saved(&directory).await.expect("look for memory"));
     assert_eq!(state().await, (State::Running, None));
-    assert!(matches!(memory.save(id, name, Some(1)).await, Err(Error::Unsupported(_))), "there is no room");
+    assert!(matches!(memory.save(id, name, Some(1)).await, Err(Error::OverLimit(_))), "there is no room");
     assert_eq!(state().await, (State::Running, None), "it runs on");
     memory.save(id, name, None).await.expect("save");
     assert_eq!(state().await, (State::Frozen, Some(name)));

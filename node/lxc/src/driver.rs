@@ -26,6 +26,7 @@ use basalt_driver::{
     Error, Event, GuestAccess, GuestCalls, GuestSpec, GuestStatus, InstanceDriver, Links, Probe, State, Usage,
 };
 use basalt_model::instance::{Engine, StopMode};
+use basalt_model::reason::Problem;
 use basalt_model::{Generation, InstanceId};
 use basalt_runtime::{CommandRunner, ignore_missing};
 use parking_lot::Mutex;
@@ -145,7 +146,7 @@ impl LxcDriver {
             pid: seen.init.map(|init| init.pid),
             started_at: seen.last.as_ref().map(|last| last.at),
             same_boot,
-            failure: if has_failed { self.logged_failure(stamp.id) } else { None },
+            failure: if has_failed { self.logged_failure(stamp.id).map(Problem::other) } else { None },
         })
     }
 

@@ -90,7 +90,7 @@ impl Monitor {
         Err(match (printable(&why), cause) {
             (why, Cause::Full) => step(self.id, doing)(io::Error::new(io::ErrorKind::StorageFull, why)),
             (why, Cause::Limit) => {
-                Error::Unsupported(format!("cannot {doing}: {why}, which is size.state of its root disk"))
+                Error::OverLimit(format!("cannot {doing}: {why}, which is size.state of its root disk"))
             }
             (detail, Cause::Other) => Error::Step { id: self.id, doing, detail, source: None },
         })

@@ -45,7 +45,8 @@ use basalt_driver::{
     Error, Event, GuestAccess, GuestCalls, GuestFiles, GuestScreen, GuestSpec, GuestStatus, InstanceDriver, Links,
     Migratable, Probe, State, Stateful, Usage,
 };
-use basalt_model::instance::{Engine, StopMode, UNRESPONSIVE};
+use basalt_model::instance::{Engine, StopMode};
+use basalt_model::reason::{Cause, Problem, UNRESPONSIVE};
 use basalt_model::{Generation, InstanceId};
 use basalt_runtime::{CommandRunner, Task, chain, fs, spawn};
 use basalt_vm::{Options, console};
@@ -221,13 +222,15 @@ impl QemuDriver {
             None => (State::Stopped, None),
             Some(process) => self.state(stamp.id, process).await,
         };
-        let responds = state != State::Stopped && problem != Some(UNRESPONSIVE);
+        let hangs = problem.as_ref().is_some_and(|problem| problem.cause == Cause::Unresponsive);
+        let responds = state != State::Stopped && !hangs;
         let lacks_device = responds && self.lacks_device(stamp.id).await;
         let last = seen.last.as_ref();
+        let crash = || crash::reported(&self.directory(stamp.id)).map(|why| Problem::new(Cause::Crashed, why));
         let failure = match last {
-            Some(last) if state == State::Stopped => self.failure(stamp.id, last).await?,
-            Some(_) => problem.map(str::to_owned).or_else(|| crash::reported(&self.directory(stamp.id))),
-            None => problem.map(str::to_owned),
+            Some(last) if state == State::Stopped => self.failure(stamp.id, last).await?.map(Problem::other),
+            Some(_) => problem.or_else(crash),
+            None => problem,
         };
         Ok(GuestStatus {
             id: stamp.id,
@@ -243,14 +246,16 @@ impl QemuDriver {
     }
 
     /// Returns the run state, and a description of the problem if QEMU has paused the VM by itself or does not respond.
-    async fn state(&self, id: InstanceId, process: Process) -> (State, Option<&'static str>) {
+    async fn state(&self, id: InstanceId, process: Process) -> (State, Option<Problem>) {
         let asked = async { self.qmp(id).await?.run(&QueryStatus {}).await };
         match asked.await {
             Ok(status) if status.status == RunState::Running => (State::Running, None),
-            Ok(status) => (State::Frozen, status.status.problem()),
+            Ok(status) => (State::Frozen, status.status.problem().map(Problem::other)),
             Err(_) if !process.alive() => (State::Stopped, None),
             // QEMU serves one connection at a time, which an operation may hold for long.
-            Err(QmpError::Timeout { .. }) if !self.locks.is_locked(id) => (State::Running, Some(UNRESPONSIVE)),
+            Err(QmpError::Timeout { .. }) if !self.locks.is_locked(id) => {
+                (State::Running, Some(Problem::new(Cause::Unresponsive, UNRESPONSIVE)))
+            }
             Err(error) => {
                 tracing::warn!(instance = %id, error = chain(&error), "cannot query QEMU for the state of its guest");
                 (State::Running, None)

@@ -278,7 +278,7 @@ async fn a_vm_from_start_to_end() {
     run("kill", &["-STOP", &pid]).await;
     let failure = status(&driver, id).await.failure;
     run("kill", &["-CONT", &pid]).await;
-    assert_eq!(failure.as_deref(), Some(basalt_model::instance::UNRESPONSIVE));
+    assert_eq!(failure.unwrap().cause, basalt_model::reason::Cause::Unresponsive);
     assert_eq!(status(&driver, id).await.failure, None);
 
     // QEMU is killed, and the driver sends an event.
@@ -288,7 +288,7 @@ async fn a_vm_from_start_to_end() {
     let mut events = driver.events().unwrap();
     let kill = async |found: GuestStatus| drop(run("kill", &["-9", &found.pid.unwrap().to_string()]).await);
     testing::exit_event(&driver, &mut events, id, kill).await;
-    let why = status(&driver, id).await.failure.expect("why it ended");
+    let why = status(&driver, id).await.failure.expect("why it ended").text;
     assert!(why.starts_with("QEMU was killed (signal 9)"), "{why}");
     assert!(bed.log(id, "qemu.log").exists());
     driver.destroy(id).await.unwrap();

@@ -48,9 +48,11 @@ pub(super) fn error(error: Error) -> PortError {
         Error::NotFound { .. } | Error::NotRunning { .. } => PortError::NotRunning,
         // These messages are safe to show: they quote the user's request or the guest agent, with paths inside the
         // guest.
-        Error::Unsupported(_) | Error::NoAgent { .. } => PortError::Invalid(error.to_string()),
+        Error::Unsupported(_) | Error::OverLimit(_) | Error::NoAgent { .. } => PortError::Invalid(error.to_string()),
         Error::Epoch { .. } | Error::Timeout { .. } => PortError::Conflict(error.user_message()),
-        Error::Host(_) | Error::Frozen { .. } | Error::Step { .. } => PortError::Internal(answer(error.user_message())),
+        Error::Host(_) | Error::Frozen { .. } | Error::Step { .. } | Error::Deferred { .. } | Error::Changes(_) => {
+            PortError::Internal(answer(error.user_message()))
+        }
     }
 }
 
@@ -86,25 +88,13 @@ impl GuestProcess for Process {
 
 type Opened = (GuestIo, Box<dyn GuestProcess>);
 
-fn opened((io, process): (basalt_driver::GuestIo, Box<dyn basalt_driver::GuestProcess>)) -> Opened {
-    let io = match io {
-        basalt_driver::GuestIo::Terminal(master) => GuestIo::Terminal(master),
-        basalt_driver::GuestIo::Pipes { stdin, stdout, stderr } => GuestIo::Pipes { stdin, stdout, stderr },
-    };
+fn opened((io, process): (GuestIo, Box<dyn basalt_driver::GuestProcess>)) -> Opened {
     (io, Box::new(Process(process)))
 }
 
 #[async_trait]
 impl Guests for NodeGuests {
     async fn exec(&self, id: InstanceId, request: ExecRequest) -> Result<Opened, PortError> {
-        let request = basalt_driver::ExecRequest {
-            command: request.command,
-            environment: request.environment,
-            cwd: request.cwd,
-            uid: request.uid,
-            gid: request.gid,
-            terminal: request.terminal,
-        };
         let access = self.access(id)?;
         self.paused.enter(id, || access.exec(id, request.clone())).await.map(opened).map_err(error)
     }

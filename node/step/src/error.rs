@@ -1,5 +1,6 @@
 //! Errors of steps, sorted by how the agent reacts to them.
 
+use basalt_model::reason::Problem;
 use basalt_model::{PoolName, ProposeError, VolumeName};
 use basalt_runtime::chain;
 
@@ -18,6 +19,9 @@ pub enum StepError {
     /// The request cannot be fulfilled; repeating it does not help.
     #[error("{0}")]
     Refused(String),
+    /// Like `Refused`, with causes that other code decides by.
+    #[error("{}", Problem::join(.0))]
+    Problems(Vec<Problem>),
     /// A program or facility is missing on the host; the text says what to install or enable.
     #[error("{0}")]
     Missing(String),
@@ -42,11 +46,17 @@ impl StepError {
             StepError::Busy(_) | StepError::PeerGone(_) | StepError::NoQuorum(_) => true,
             StepError::NoSpace(_)
             | StepError::Refused(_)
+            | StepError::Problems(_)
             | StepError::Missing(_)
             | StepError::StillRuns(_)
             | StepError::Overtaken
             | StepError::Host(_) => false,
         }
+    }
+
+    /// Returns the problems to record.
+    pub fn problems(&self) -> Vec<Problem> {
+        if let StepError::Problems(problems) = self { problems.clone() } else { vec![Problem::other(self.to_string())] }
     }
 
     /// Adds the name of the device that the error is about.
@@ -66,6 +76,10 @@ impl StepError {
             StepError::Busy(why) => StepError::Busy(named(why)),
             StepError::PeerGone(why) => StepError::PeerGone(named(why)),
             StepError::Refused(why) => StepError::Refused(named(why)),
+            StepError::Problems(problems) => {
+                let named = |problem: Problem| Problem::new(problem.cause, named(problem.text));
+                StepError::Problems(problems.into_iter().map(named).collect())
+            }
             StepError::Missing(why) => StepError::Missing(named(why)),
             StepError::StillRuns(why) => StepError::StillRuns(named(why)),
             StepError::Host(why) => StepError::Host(named(why)),
@@ -94,8 +108,14 @@ impl StepError {
             | StepError::Missing(_)
             | StepError::Host(_)
             | StepError::NoQuorum(_) => true,
-            StepError::Refused(_) | StepError::StillRuns(_) | StepError::Overtaken => false,
+            StepError::Refused(_) | StepError::Problems(_) | StepError::StillRuns(_) | StepError::Overtaken => false,
         }
+    }
+}
+
+impl From<Problem> for StepError {
+    fn from(problem: Problem) -> Self {
+        StepError::Problems(vec![problem])
     }
 }
 
@@ -133,7 +153,11 @@ impl From<basalt_driver::Error> for StepError {
             basalt_driver::Error::NotFound { .. }
             | basalt_driver::Error::NotRunning { .. }
             | basalt_driver::Error::Epoch { .. }
-            | basalt_driver::Error::Unsupported(_) => StepError::Refused(why),
+            | basalt_driver::Error::Unsupported(_)
+            | basalt_driver::Error::OverLimit(_) => StepError::Refused(why),
+            basalt_driver::Error::Deferred { .. } | basalt_driver::Error::Changes(_) => {
+                StepError::Problems(error.problems())
+            }
             basalt_driver::Error::Timeout { .. } => StepError::StillRuns(why),
             basalt_driver::Error::Host(_) => StepError::Missing(why),
             basalt_driver::Error::Frozen { .. }

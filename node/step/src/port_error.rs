@@ -30,7 +30,9 @@ pub fn refused(error: StepError) -> PortError {
         StepError::NoSpace(_) => PortError::NoSpace(answer(text)),
         StepError::Busy(_) | StepError::Overtaken => PortError::Conflict(answer(text)),
         StepError::PeerGone(_) | StepError::NoQuorum(_) => PortError::Unavailable(answer(text)),
-        StepError::Refused(_) | StepError::Missing(_) | StepError::StillRuns(_) => PortError::Invalid(answer(text)),
+        StepError::Refused(_) | StepError::Problems(_) | StepError::Missing(_) | StepError::StillRuns(_) => {
+            PortError::Invalid(answer(text))
+        }
         StepError::Host(_) => PortError::Internal(answer(text)),
     }
 }

@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 use std::path::Path;
 
 use basalt_model::instance::Instance;
+use basalt_model::reason::{Problem, Reason};
 use basalt_model::{ClusterState, InstanceId, NodeId};
-use basalt_port::error::with_hint;
 
 /// Paths that are the same on every system, and may be what the user has to know.
 const COMMON_PATHS: [&str; 3] = ["/dev/net/tun", "/sys/fs/cgroup", "/usr/share/OVMF"];
@@ -41,21 +41,26 @@ pub fn plain(text: &str, own: &[String]) -> String {
     out
 }
 
-/// Like [`plain`], for an error of member `me` that is recorded with an instance.
-pub fn recorded(view: &ClusterState, id: InstanceId, me: NodeId, text: &str) -> String {
+/// Like [`plain`], for the problems of an instance or its move that member `me` records.
+pub fn recorded_reason(view: &ClusterState, id: InstanceId, me: NodeId, problems: &[Problem]) -> Reason {
     let own = view.instances.get(&id).map(|instance| own_paths(view, instance)).unwrap_or_default();
-    hinted(view, me, text, &own)
+    plain_reason(view, me, problems, &own).for_level(view.feature_level)
+}
+
+/// Like [`recorded_reason`], for an error that is recorded only as text.
+pub fn recorded(view: &ClusterState, id: InstanceId, me: NodeId, text: &str) -> String {
+    recorded_reason(view, id, me, &[Problem::other(text)]).to_string()
 }
 
 /// Like [`plain`], for a recorded error of member `me`. Adds a hint where the full text can be read.
 pub fn hinted(view: &ClusterState, me: NodeId, text: &str, own: &[String]) -> String {
-    match plain(text, own) {
-        same if same == text => same,
-        shorter => match view.members.get(&me) {
-            Some(member) => with_hint(&shorter, &member.name),
-            None => shorter,
-        },
-    }
+    plain_reason(view, me, &[Problem::other(text)], own).to_string()
+}
+
+fn plain_reason(view: &ClusterState, me: NodeId, full: &[Problem], own: &[String]) -> Reason {
+    let problems: Vec<Problem> = full.iter().map(|one| Problem::new(one.cause, plain(&one.text, own))).collect();
+    let logged_on = if problems == full { None } else { view.members.get(&me).map(|member| member.name.clone()) };
+    Reason::Problems { problems, logged_on }
 }
 
 /// Like [`plain`], for an error in the response to a request. Logs the full text.

@@ -243,7 +243,7 @@ impl Node {
         self.until(|view| {
             let instance = view.instances.get(&id)?;
             let report = instance.current_report().filter(|_| instance.settled())?;
-            Some((report.phase, report.reason.clone()))
+            Some((report.phase, report.reason_text()))
         })
         .await
     }

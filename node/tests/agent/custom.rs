@@ -304,7 +304,7 @@ async fn no_guest_loses_a_volume_because_its_pool_is_closed() {
     let more = [("type", "disk"), ("source", "/"), ("path", "/host")];
     node.change(guest, &[("data", &optional[..]), ("more", &more[..])]).await;
     let report = node.cluster.view().instances.get(&guest).unwrap().report.clone().unwrap();
-    let reason = report.reason.unwrap_or_default();
+    let reason = report.reason_text().unwrap_or_default();
     assert!(report.phase == Phase::Running && reason.contains("device data: storage pool other is not"), "{reason}");
 }
 

@@ -35,7 +35,7 @@ impl Node {
     async fn reported(&self, id: InstanceId, phase: Phase, fits: impl Fn(Option<&str>) -> bool) {
         self.until(|view| {
             let report = view.instances.get(&id)?.current_report()?;
-            (report.phase == phase && fits(report.reason.as_deref())).then_some(())
+            (report.phase == phase && fits(report.reason_text().as_deref())).then_some(())
         })
         .await;
     }
@@ -146,7 +146,7 @@ async fn the_agent_reports_when_its_guests_follow_a_changed_profile() {
     node.followed(&agent).await;
     assert!(node.is_current(quick) && !node.is_current(broken));
     let report = node.cluster.view().instances.get(&broken).unwrap().report.clone().unwrap();
-    assert!(report.reason.unwrap().contains("the kernel says no"));
+    assert!(report.reason_text().unwrap().contains("the kernel says no"));
 }
 
 #[tokio::test]

@@ -69,7 +69,7 @@ async fn a_volume_that_has_no_space_is_not_copied() {
     let node = Node::begin().await;
     let (id, _) = node.user_elsewhere();
     node.send_to(id, ME);
-    let why = node.until(|view| view.instances.get(&id)?.pending.move_failed.clone()).await;
+    let why = node.until(|view| view.instances.get(&id)?.pending.move_failed.clone()).await.to_string();
     assert!(why.contains("storage volume data holds") && why.contains("pool default has room for"), "{why}");
 }
 

@@ -83,7 +83,7 @@ async fn a_guest_that_cannot_be_stopped_runs_on() {
     let id = node.leaving("c1").await;
     node.host.fail_next(id, Op::Stop, "it is stuck").unwrap();
     node.propose(InstanceCommand::AdvanceMove { id, target_epoch: THERE, stage: LiveStage::Stopping });
-    let why = node.until(|view| view.instances.get(&id)?.pending.move_failed.clone()).await;
+    let why = node.until(|view| view.instances.get(&id)?.pending.move_failed.clone()).await.to_string();
     assert!(why.contains("it is stuck"), "{why}");
     assert_eq!(node.settled(id).await, (Phase::Running, None));
     assert_eq!([Op::Stop, Op::Start].map(|op| node.host.calls(id, op).unwrap()), [1, 1]);
@@ -202,7 +202,7 @@ async fn a_vm_that_writes_too_much_is_refused_while_it_runs() {
     let agent = node.start_agent();
     let id = node.vm_leaving(Some(1)).await;
     connect(&agent, id);
-    let why = node.until(|view| view.instances.get(&id)?.pending.move_failed.clone()).await;
+    let why = node.until(|view| view.instances.get(&id)?.pending.move_failed.clone()).await.to_string();
     assert!(why.contains("the last changes would take") && why.contains("0.2 s are left"), "{why}");
     assert!(node.steps.lock().iter().all(|step| *step == "disk"), "it was never paused");
     assert_eq!(node.settled(id).await, (Phase::Running, None));
@@ -233,7 +233,7 @@ async fn a_vm_is_not_copied_to_a_member_that_lacks_its_hardware() {
     node.propose(InstanceCommand::Report { id, report });
     let plan = MovePlan { target: found.target, project: found.project, name: found.name, spec: found.spec };
     node.propose(InstanceCommand::Move { id, to: Some(ME), plan: Box::new(plan), expect: None });
-    let why = node.until(|view| view.instances.get(&id)?.pending.move_failed.clone()).await;
+    let why = node.until(|view| view.instances.get(&id)?.pending.move_failed.clone()).await.to_string();
     assert!(why.contains("this member has no pc-q35-0.1"), "{why}");
 }
 

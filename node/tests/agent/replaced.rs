@@ -6,6 +6,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use async_trait::async_trait;
+use basalt_controller::failover::StandbyAges;
 use basalt_model::command::{FailoverCommand, InstanceCommand, SnapshotCommand};
 use basalt_model::failover::Round;
 use basalt_model::instance::{CopyOf, Instance, Kind, Phase, Report, Spec, StopMode};
@@ -171,8 +172,8 @@ impl Pair {
     async fn has_copy(&self) -> bool {
         let cluster = self.keeper.cluster.clone();
         let pools = self.keeper.sender().pools.clone();
-        let peers = Arc::new(PeerClient::new(cluster.clone(), Supervisor::new(self.keeper.shutdown.clone())));
-        PeerStandbys { cluster, pools, peers, clock: Clock::default() }.ages().await.contains_key(&self.id)
+        let peers = Arc::new(PeerClient::new(cluster, Supervisor::new(self.keeper.shutdown.clone())));
+        PeerStandbys { pools, peers, clock: Clock::default() }.copies().await.contains_key(&self.id)
     }
 
     /// Makes the node take over, as a leader would just after the copy was reported. Returns why it does not.
@@ -184,7 +185,7 @@ impl Pair {
             self.keeper.cluster.apply(&Command::Failover(command)).unwrap();
         }
         self.until(async || self.instance().placement.moving().is_none()).await;
-        self.instance().pending.move_failed.map_or(Ok(()), Err)
+        self.instance().pending.move_failed.map_or(Ok(()), |why| Err(why.to_string()))
     }
 
     async fn until(&self, is_so: impl AsyncFn() -> bool) {

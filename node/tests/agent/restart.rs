@@ -83,7 +83,7 @@ async fn a_copy_that_is_newer_than_the_one_in_use_stays() {
     let Instance { project, name, spec, .. } = node.cluster.view().instances.get(&newer).unwrap().clone();
     let plan = Box::new(MovePlan { target: Target::Any, project, name, spec });
     node.propose(InstanceCommand::Move { id: newer, to: Some(ME), plan, expect: None });
-    let why = node.until(|view| view.instances.get(&newer)?.pending.move_failed.clone()).await;
+    let why = node.until(|view| view.instances.get(&newer)?.pending.move_failed.clone()).await.to_string();
     assert!(why.contains("newer copy") && volume(node.dir.path(), newer), "{why}");
 }
 
@@ -258,7 +258,7 @@ async fn after_a_boot_a_start_is_tried_again_until_it_succeeds_or_is_given_up() 
     for id in [late, lost] {
         node.until(|view| {
             let report = view.instances.get(&id)?.current_report()?;
-            (report.phase == Phase::Stopped && waits(&report.reason)).then_some(())
+            (report.phase == Phase::Stopped && waits(&report.reason_text())).then_some(())
         })
         .await;
     }

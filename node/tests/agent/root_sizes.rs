@@ -49,5 +49,5 @@ async fn check(node: &Node) {
 }
 
 fn reason(node: &Node, id: InstanceId) -> Option<String> {
-    node.cluster.view().instances.get(&id)?.report.as_ref()?.reason.clone()
+    node.cluster.view().instances.get(&id)?.report.as_ref()?.reason_text()
 }

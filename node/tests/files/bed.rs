@@ -245,7 +245,7 @@ impl Bed {
         self.until(|view| {
             let instance = view.instances.get(&self.id)?;
             let report = instance.current_report().filter(|_| instance.settled())?;
-            Some((report.phase, report.reason.clone()))
+            Some((report.phase, report.reason_text()))
         })
         .await
     }

@@ -22,6 +22,11 @@ const ROTATE_AT: u64 = 2 * MAX_LOG;
 const LINES: usize = 5;
 const LONGEST_LINE: usize = 200;
 
+/// Returns the reason to report after the operating system of a guest has crashed.
+pub fn panic_reason(directory: &Directory) -> String {
+    with_last_words(directory, "the guest's system has crashed (panic)".to_owned())
+}
+
 /// Adds the last lines of the console to a reason.
 pub fn with_last_words(directory: &Directory, why: String) -> String {
     match console_tail(&log(directory).unwrap_or_default()) {

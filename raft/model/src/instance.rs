@@ -34,13 +34,14 @@ pub use live::{Live, LiveStage};
 pub use memory::Memory;
 pub use placed::{Cause, Placed};
 pub use refresh::Refresh;
-pub use report::{Phase, Report, UNRESPONSIVE};
+pub use report::{Phase, Report};
 pub use retained::Retained;
 pub use screen::ScreenProtocol;
 pub use table::{InstanceMut, Instances};
 
 use crate::evacuation::Evacuation;
 use crate::level::LEVEL_9;
+use crate::reason::Reason;
 use crate::target::Target;
 use crate::{
     Epoch, Fingerprint, Generation, InstanceId, InstanceName, Mac, NodeId, ProfileName, ProjectName, Rejected,
@@ -241,9 +242,6 @@ pub struct Move {
 }
 
 impl Move {
-    /// The abort reason that means that the move may be retried. Members of earlier releases send this text, too.
-    pub const TARGET_RESTARTED: &str = "this member was restarted, and would have to copy everything again";
-
     /// Returns the stage of a live migration or a failover; `None` for the move of a stopped instance.
     pub fn stage(&self) -> Option<LiveStage> {
         self.live.map(|live| live.stage)
@@ -328,7 +326,7 @@ pub struct PendingWork {
     pub kept_root: Option<Epoch>,
     /// Why the last move failed.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub move_failed: Option<String>,
+    pub move_failed: Option<Reason>,
     /// Refresh in progress.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub refresh: Option<Box<Refresh>>,

@@ -49,6 +49,7 @@ pub mod port;
 pub mod profile;
 pub mod project;
 pub mod quota;
+pub mod reason;
 pub mod rejected;
 pub mod restriction;
 mod root_size;

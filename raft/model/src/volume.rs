@@ -161,7 +161,7 @@ impl<'a> Volume<'a> {
             Record::Root(instance) if instance.has_root_volume() => Stage::Ready,
             Record::Root(instance) => match instance.current_report() {
                 Some(report) if instance.settled() => {
-                    Stage::Failed { reason: report.reason.clone().unwrap_or_default() }
+                    Stage::Failed { reason: report.reason_text().unwrap_or_default() }
                 }
                 Some(_) | None => Stage::Pending,
             },

@@ -12,6 +12,7 @@ use basalt_model::command::{InstanceCommand, ProfileCommand, SnapshotCommand};
 use basalt_model::instance::{Intent, Memory, Origin, Phase, Report, StopMode};
 use basalt_model::keys::instance::VOLATILE_QUIESCED;
 use basalt_model::level::LEVEL_9;
+use basalt_model::reason::{Cause, Problem};
 use basalt_model::snapshot::Stage;
 use basalt_model::{Command, Epoch, Generation, NodeId, Rejected, SnapshotName, Timestamp, decision, testing, warning};
 
@@ -92,7 +93,7 @@ fn a_restore_that_fails_gives_the_configuration_back() {
             phase: Phase::Stopped,
             made: true,
             request: 2,
-            reason: why.map(str::to_owned),
+            reason: why.map(Into::into),
             at: Timestamp(9),
         };
         world.ok(Command::Instance(InstanceCommand::Report { id: id("a"), report }));
@@ -199,7 +200,7 @@ fn an_instance_that_ended_against_its_users_will_is_warned_of() {
         let mut world = World::new();
         world.ok(run(intent));
         let request = world.get("a").run.request;
-        let reason = Some("out of memory".to_owned());
+        let reason = Some("out of memory".into());
         let epoch = Epoch(1);
         let generation = Generation(1);
         let at = Timestamp(9);
@@ -215,13 +216,28 @@ fn an_instance_that_ended_against_its_users_will_is_warned_of() {
 }
 
 #[test]
+fn a_cause_is_refused_while_members_of_0_1_0_could_not_read_it() {
+    let mut world = World::new();
+    world.0.feature_level = basalt_model::level::LEVEL_10;
+    let reason = Problem::new(Cause::TargetRestarted, "restarted").into();
+    let abort = InstanceCommand::AbortMove { id: id("a"), target_epoch: Epoch(2), reason };
+    assert_eq!(world.refused(Command::Instance(abort)), Rejected::FeatureLevel { needs: 11, at: 10 });
+}
+
+#[test]
 fn a_change_that_waits_for_a_restart_is_no_failure() {
     let waits = "device eth1: it gets this interface at its next start";
     let level = basalt_model::level::LEVEL_10;
     for (level, reason, expected) in [
-        (level, waits.to_owned(), warning::Kind::DeferredChange),
-        (level, format!("{waits}; device eth2: no bridge br9"), warning::Kind::InstanceFailure),
-        (LEVEL_9, waits.to_owned(), warning::Kind::InstanceFailure),
+        (
+            basalt_model::level::FEATURE_LEVEL,
+            Problem::new(Cause::Deferred, "later").into(),
+            warning::Kind::DeferredChange,
+        ),
+        (basalt_model::level::FEATURE_LEVEL, Problem::other(waits).into(), warning::Kind::InstanceFailure),
+        (level, waits.into(), warning::Kind::DeferredChange),
+        (level, format!("{waits}; device eth2: no bridge br9").into(), warning::Kind::InstanceFailure),
+        (LEVEL_9, waits.into(), warning::Kind::InstanceFailure),
     ] {
         let mut world = World::new();
         world.0.feature_level = level;

@@ -2,7 +2,7 @@
 
 use basalt_model::command::{ClusterCommand, Init, InstanceCommand, MemberCommand, PoolCommand, VolumeCommand};
 use basalt_model::evacuation::{Mode, Order, Task};
-use basalt_model::instance::{Instance, Intent, Kind, LiveStage, Move, Phase, Placement, Report, StopMode};
+use basalt_model::instance::{Instance, Intent, Kind, LiveStage, Phase, Placement, Report, StopMode};
 use basalt_model::member::{Health, Member};
 use basalt_model::pool::{Pool, PoolStatus};
 use basalt_model::port::{Liveness, Load};
@@ -144,7 +144,7 @@ impl World {
                         && m.stage() == Some(LiveStage::Stopped)
                         && m.target_epoch.0.is_multiple_of(2) =>
                 {
-                    let reason = Move::TARGET_RESTARTED.into();
+                    let reason = basalt_model::reason::TARGET_RESTARTED.into();
                     InstanceCommand::AbortMove { id, target_epoch: m.target_epoch, reason }
                 }
                 Placement::Moving(m) => match m.to {
@@ -162,23 +162,25 @@ impl World {
                     },
                     None => match next_owner(&self.0, &Idle, &instance).unwrap() {
                         Ok(node) => InstanceCommand::AssignMove { id, target_epoch: m.target_epoch, node },
-                        Err(why) => {
-                            InstanceCommand::AbortMove { id, target_epoch: m.target_epoch, reason: why.to_string() }
-                        }
+                        Err(why) => InstanceCommand::AbortMove {
+                            id,
+                            target_epoch: m.target_epoch,
+                            reason: why.to_string().into(),
+                        },
                     },
                 },
                 Placement::On { node, epoch } if !instance.settled() => {
                     let (phase, reason) = match instance.run.intent {
                         Intent::Running if name.starts_with("unstartable") && *node != NodeId(1) => {
-                            (Phase::Stopped, Some("no such init".to_owned()))
+                            (Phase::Stopped, Some("no such init".into()))
                         }
                         Intent::Running if name.starts_with("stiff") && *node != NodeId(1) => {
-                            (Phase::Frozen, Some("no such bridge".to_owned()))
+                            (Phase::Frozen, Some("no such bridge".into()))
                         }
                         Intent::Running => (Phase::Running, None),
                         Intent::Frozen => (Phase::Frozen, None),
                         _ if name.starts_with("stubborn") && !instance.run.stop.force && instance.has_root_volume() => {
-                            (Phase::Running, Some("it does not listen".to_owned()))
+                            (Phase::Running, Some("it does not listen".into()))
                         }
                         _ => (Phase::Stopped, None),
                     };

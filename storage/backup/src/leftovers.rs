@@ -3,9 +3,9 @@
 use basalt_model::command::{InstanceCommand, VolumeCommand};
 use basalt_model::instance::{Intent, Origin, Phase, StopMode};
 use basalt_model::keys::{instance, volume};
+use basalt_model::reason::{Cause, Reason};
 use basalt_model::volume::{Origin as VolumeOrigin, Stage};
 use basalt_model::{ClusterState, Command, Epoch, InstanceId, NodeId, StateView, Timestamp};
-use basalt_pools::NEVER_ARRIVED;
 
 /// Returns the commands that delete the temporary instances and volumes of an interrupted trial restore. `is_abandoned`
 /// decides from the member and the creation time whether a trial was interrupted.
@@ -64,15 +64,14 @@ pub(crate) fn without_content(
             continue;
         }
         is_settled &= found.phase() == Some(Phase::Failed);
-        let reason = found.current_report().and_then(|report| report.reason.as_ref());
-        if reason.is_some_and(|reason| reason.contains(NEVER_ARRIVED)) {
+        if found.current_report().is_some_and(|report| report.has(Cause::NeverArrived)) {
             commands.push(delete(found.id, now));
         }
     }
     let volumes = state.volumes.values().filter(|found| found.origin == VolumeOrigin::External);
     for found in volumes.filter(|found| is_abandoned(found.owner, found.created_at)) {
         is_settled &= found.stage != Stage::Pending;
-        if matches!(&found.stage, Stage::Failed { reason } if reason.contains(NEVER_ARRIVED)) {
+        if matches!(&found.stage, Stage::Failed { reason } if Reason::from(reason.as_str()).has(Cause::NeverArrived)) {
             commands.push(Command::Volume(VolumeCommand::Delete { id: found.id }));
         }
     }
@@ -89,6 +88,7 @@ fn delete(id: InstanceId, at: Timestamp) -> Command {
 #[cfg(test)]
 mod tests {
     use basalt_model::instance::{Placement, Report};
+    use basalt_model::reason::NEVER_ARRIVED;
     use basalt_model::testing;
 
     use super::*;

@@ -47,9 +47,6 @@ use snapshot_views::SnapshotViews;
 use standby_copies::Copies;
 use transfers::Transfers;
 
-/// Failure reason for a volume that is in no pool and whose content is no longer being sent.
-pub const NEVER_ARRIVED: &str = "the expected content never arrived";
-
 /// State of a pool on this host, with the definition it was opened from.
 #[derive(Debug, Clone)]
 enum Slot {

@@ -32,8 +32,9 @@ impl Call {
             match reported {
                 Outcome::Applied => Ok(None),
                 Outcome::Late(late) => Ok(Some(late)),
+                Outcome::Unapplied(why) if why.is_deferred() => Ok(Some(format!("saved, but not yet applied: {why}"))),
                 // Not `Error::Refused`, because the API retries a `PATCH` that is refused.
-                Outcome::Refused(why) => Err(Error::Internal(if call.revert(&before, generation, &whole).await {
+                Outcome::Unapplied(why) => Err(Error::Internal(if call.revert(&before, generation, &whole).await {
                     format!("{why}; the change was not saved")
                 } else {
                     format!("saved, but not applied: {why}")
@@ -46,7 +47,7 @@ impl Call {
     /// Reverts an instance to the configuration of `before` if it is still at `generation`, for which its owner
     /// reported this `outcome`. Returns whether it did.
     async fn revert(&self, before: &Instance, generation: Generation, outcome: &Outcome) -> bool {
-        let Outcome::Refused(why) = outcome else { return false };
+        let Outcome::Unapplied(why) = outcome else { return false };
         // Do not revert if the failure predates this change, or if an intermediate change would be lost.
         if wait::is_older(why, before) || generation != before.generation.next() {
             return false;
@@ -64,8 +65,8 @@ impl Call {
         let taken_back = generation.next();
         match wait::configured(&self.tasks, before.id, taken_back, APPLY_TIMEOUT).await {
             // The cause is an earlier change, which the owner had not yet applied when this one was made.
-            Ok(Outcome::Refused(still)) if still == *why => !self.replace(before, taken_back, changed).await,
-            Ok(Outcome::Applied | Outcome::Late(_) | Outcome::Refused(_)) => true,
+            Ok(Outcome::Unapplied(still)) if still == *why => !self.replace(before, taken_back, changed).await,
+            Ok(Outcome::Applied | Outcome::Late(_) | Outcome::Unapplied(_)) => true,
             Err(error) => {
                 tracing::warn!(instance = %before.name, %error, "cannot determine whether the guest was reverted");
                 true

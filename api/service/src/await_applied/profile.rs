@@ -6,13 +6,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use basalt_model::instance::Instance;
 use basalt_model::member::Member;
 use basalt_model::profile::Profile;
+use basalt_model::reason::Reason;
 use basalt_model::{InstanceName, NodeId, ProjectName, StateView, Version};
 use basalt_port::HostPart;
 
-use super::PendingMembers;
+use super::{Errors, PendingMembers};
 use crate::call::Call;
 use crate::error::Error;
-use crate::members::Errors;
 use crate::wait;
 
 /// Maximum number of instances that a response names.
@@ -38,17 +38,22 @@ impl Call {
         // reported.
         let now = view.profiles.get(&(before.project.clone(), before.name.clone()));
         let is_repeated = now.is_some_and(|now| Profile { generation: before.generation, ..now.clone() } == *before);
-        let news = |user: &Instance, why: &str| match self.view.instances.get(&user.id) {
+        let news = |user: &Instance, why: &Reason| match self.view.instances.get(&user.id) {
             Some(earlier) if !is_repeated => wait::without_older(why, earlier, &[]),
-            Some(_) | None => Some(why.to_owned()),
+            Some(_) | None => Some(why.clone()),
         };
         let mut waiting = InstanceErrors::new();
         let mut failed = InstanceErrors::new();
-        for (id, why) in answers.into_iter().flat_map(|(_, errors)| errors) {
+        let errors: Vec<(String, String)> = answers.into_iter().flat_map(|(_, errors)| errors).collect();
+        // The answers have only texts. The causes are in the owners' reports, which this member may not have yet.
+        let reported = if errors.is_empty() { None } else { self.confirmed().await.ok() };
+        for (id, text) in errors {
             let Some(user) = users.get(&id) else { continue };
-            match news(user, &why).filter(|new| !wait::waits_for_start(new)) {
-                Some(new) => failed.insert((&user.project, &user.name), new),
-                None => waiting.insert((&user.project, &user.name), why),
+            let recorded = reported.as_ref().and_then(|view| view.instances.get(&user.id)?.current_report());
+            let why = recorded.and_then(|report| report.reason.clone()).unwrap_or(Reason::Text(text));
+            match news(user, &why).filter(|new| !new.is_deferred()) {
+                Some(new) => failed.insert((&user.project, &user.name), new.to_string()),
+                None => waiting.insert((&user.project, &user.name), why.to_string()),
             };
         }
         if !failed.is_empty() {
@@ -87,6 +92,6 @@ impl Call {
 
 /// Returns the errors of a member's running guests whose configuration cannot be applied, by instance id.
 pub(crate) fn failures(view: &StateView, node: NodeId) -> Errors {
-    let failure = |instance: &Instance| Some((instance.id.to_string(), instance.current_report()?.reason.clone()?));
+    let failure = |instance: &Instance| Some((instance.id.to_string(), instance.current_report()?.reason_text()?));
     view.assigned_to(node).filter(|instance| instance.runs()).filter_map(failure).collect()
 }

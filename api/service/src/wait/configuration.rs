@@ -2,27 +2,24 @@
 
 use std::time::Duration;
 
-pub use basalt_model::decision::warning::waits_for_start;
 use basalt_model::instance::{Instance, Phase, Spec};
 use basalt_model::member::Member;
+use basalt_model::reason::{Problem, Reason};
 use basalt_model::{Generation, InstanceId, StateView};
-use basalt_port::error::HINT;
 
 use super::until;
 use crate::context::TaskContext;
 use crate::error::Error;
 
-/// Prefix of the warning about a change that waits for the next start.
-const PENDING_PREFIX: &str = "saved, but not yet applied: ";
 /// The result of applying a configuration change to a running guest. The texts are for users.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Outcome {
     /// The change is applied, or the guest is not running.
     Applied,
-    /// The change is not applied yet. The text says when it will be.
+    /// The owner has not got to the change yet. The text says when it will.
     Late(String),
-    /// Its owner cannot apply the change, for this reason.
-    Refused(String),
+    /// The owner cannot apply the change, or only at the next start.
+    Unapplied(Reason),
 }
 
 /// Waits for at most `limit` until `generation` of an instance's configuration is applied to its running guest. After
@@ -47,8 +44,7 @@ pub async fn configured(
             Phase::Stopped | Phase::Failed => Some(Ok(Outcome::Applied)),
             Phase::Running | Phase::Frozen if report.generation >= generation => Some(Ok(match &report.reason {
                 None => Outcome::Applied,
-                Some(why) if waits_for_start(why) => Outcome::Late(format!("{PENDING_PREFIX}{why}")),
-                Some(why) => Outcome::Refused(why.clone()),
+                Some(why) => Outcome::Unapplied(why.clone()),
             })),
             Phase::Running | Phase::Frozen if !view.online(owner.id) => Some(Ok(late(owner, "is back online"))),
             Phase::Running | Phase::Frozen => None,
@@ -64,16 +60,20 @@ pub async fn configured(
 }
 
 /// Whether the owner had already reported all of `reason` in the state `before`: if so, no later change caused it.
-pub fn is_older(reason: &str, before: &Instance) -> bool {
-    let Some(reported) = before.current_report().and_then(|report| report.reason.as_deref()) else { return false };
-    // Compare suffixes, because the first part may have an introductory prefix.
-    let is_same = |part: &str| parts(reported).any(|old| part.ends_with(old) || old.ends_with(part));
-    parts(reason).all(is_same)
+pub fn is_older(reason: &Reason, before: &Instance) -> bool {
+    reason.problems().iter().all(|problem| was_reported(problem, before))
+}
+
+fn was_reported(problem: &Problem, before: &Instance) -> bool {
+    let Some(reported) = before.current_report().and_then(|report| report.reason.as_ref()) else { return false };
+    // Compare suffixes, because the first problem may have an introductory prefix.
+    reported.problems().iter().any(|old| problem.text.ends_with(&old.text) || old.text.ends_with(&problem.text))
 }
 
 /// Omits from an outcome what the owner had already reported in the state `before`, except for keys and devices that
 /// `after` has changed. A refusal with nothing new is kept intact: it may block any change to the guest.
 pub fn news(outcome: Outcome, before: &Instance, after: &Spec) -> Outcome {
+    let Outcome::Unapplied(reason) = &outcome else { return outcome };
     let old = &before.spec;
     if old.profiles != after.profiles {
         return outcome;
@@ -84,39 +84,22 @@ pub fn news(outcome: Outcome, before: &Instance, after: &Spec) -> Outcome {
         .filter(|key| old.config.get(*key) != after.config.get(*key))
         .chain(devices.filter(|name| old.devices.get(*name) != after.devices.get(*name)))
         .collect();
-    let new = |reason: &str| without_older(reason, before, &changed);
-    match outcome {
-        Outcome::Applied => outcome,
-        Outcome::Late(late) => match late.strip_prefix(PENDING_PREFIX).map(new) {
-            Some(Some(new)) => Outcome::Late(format!("{PENDING_PREFIX}{new}")),
-            Some(None) => Outcome::Applied,
-            None => Outcome::Late(late),
-        },
-        Outcome::Refused(why) => match new(&why) {
-            Some(new) if waits_for_start(&new) => Outcome::Late(format!("{PENDING_PREFIX}{new}")),
-            Some(new) => Outcome::Refused(new),
-            None => Outcome::Refused(why),
-        },
+    match without_older(reason, before, &changed) {
+        Some(new) => Outcome::Unapplied(new),
+        None if reason.is_deferred() => Outcome::Applied,
+        None => outcome,
     }
 }
 
 /// Omits from a reason what the owner had already reported in the state `before`, except for the `changed` keys and
 /// devices. Returns `None` if nothing is left.
-pub fn without_older(reason: &str, before: &Instance, changed: &[&String]) -> Option<String> {
-    let is_new = |part: &&str| !is_older(part, before) || changed.iter().any(|name| mentions(part, name));
-    let new: Vec<&str> = parts(reason).filter(is_new).collect();
-    let hint = reason.find(HINT).map_or("", |at| &reason[at..]);
-    (!new.is_empty()).then(|| format!("{}{hint}", new.join("; ")))
+pub fn without_older(reason: &Reason, before: &Instance, changed: &[&String]) -> Option<Reason> {
+    reason.filter(|problem| !was_reported(problem, before) || changed.iter().any(|name| mentions(&problem.text, name)))
 }
 
 /// Whether a text contains the name of a key or a device as a whole word: `cd2` does not match `cd`.
 fn mentions(text: &str, name: &str) -> bool {
     text.split([' ', ':', ',', '=', '(', ')', '"']).any(|word| word == name)
-}
-
-/// Splits an owner's report into one part per device and limit.
-fn parts(reason: &str) -> impl Iterator<Item = &str> {
-    reason.split(HINT).next().unwrap_or_default().split("; ")
 }
 
 /// Returns the instance and its owner.
@@ -133,6 +116,11 @@ mod tests {
 
     use super::*;
 
+    /// Returns the outcome with the problems of this text.
+    fn unapplied(text: &str) -> Outcome {
+        Outcome::Unapplied(Reason::from(text).filter(|_| true).unwrap())
+    }
+
     #[test]
     fn a_part_of_what_was_reported_is_nothing_new() {
         let epoch = Epoch(1);
@@ -140,8 +128,8 @@ mod tests {
         let phase = Phase::Running;
         let mut before = testing::instance("c1");
         before.placement = Placement::On { node: NodeId(1), epoch };
-        assert!(!is_older("device a: no", &before));
-        let reason = Some("could not change the running instance: device a: no; device b: no".to_owned());
+        assert!(!is_older(&"device a: no".into(), &before));
+        let reason = Some("could not change the running instance: device a: no; device b: no".into());
         before.report = Some(Report { epoch, generation, phase, made: true, request: 0, reason, at: Timestamp(1) });
         for (reason, expected) in [
             ("could not change the running instance: device a: no; device b: no", true),
@@ -151,7 +139,7 @@ mod tests {
             ("could not change the running instance: device c: no", false),
             ("device a: no; device b: no; device c: no", false),
         ] {
-            assert_eq!(is_older(reason, &before), expected, "{reason}");
+            assert_eq!(is_older(&reason.into(), &before), expected, "{reason}");
         }
     }
 
@@ -167,18 +155,18 @@ mod tests {
             phase: Phase::Running,
             made: true,
             request: 0,
-            reason: Some(cpu.clone()),
+            reason: Some(cpu.as_str().into()),
             at: Timestamp(1),
         });
         let reported = |key: &str, reason: &str| {
             let mut after = before.spec.clone();
             after.config.insert(key.to_owned(), "3".to_owned());
-            news(Outcome::Late(format!("{PENDING_PREFIX}{reason}")), &before, &after)
+            news(unapplied(reason), &before, &after)
         };
         let both = format!("could not change the running instance: {cpu}; {memory}");
-        assert_eq!(reported("limits.cpu", &cpu), Outcome::Late(format!("{PENDING_PREFIX}{cpu}")));
+        assert_eq!(reported("limits.cpu", &cpu), unapplied(&cpu));
         assert_eq!(reported("limits.memory", &cpu), Outcome::Applied);
-        assert_eq!(reported("limits.memory", &both), Outcome::Late(format!("{PENDING_PREFIX}{memory}")));
+        assert_eq!(reported("limits.memory", &both), unapplied(&memory));
         let offline = "saved, but not yet applied on node1: it applies when the member is back online".to_owned();
         let offline = Outcome::Late(offline);
         assert_eq!(news(offline.clone(), &before, &before.spec), offline);
@@ -192,31 +180,15 @@ mod tests {
         let old = "device cd2: the machine gets this disk on sata at its next start; device eth1: no bridge br9";
         let mut before = testing::instance("v1");
         before.placement = Placement::On { node: NodeId(1), epoch };
-        let reason = Some(old.to_owned());
+        let reason = Some(old.into());
         before.report = Some(Report { epoch, generation, phase, made: true, request: 0, reason, at: Timestamp(1) });
         let mut after = before.spec.clone();
         after.devices.insert("cd".to_owned(), testing::map(&[("type", "disk")]));
-        let reported = |reason: String| news(Outcome::Refused(reason), &before, &after);
+        let reported = |reason: String| news(unapplied(&reason), &before, &after);
         let missing = "device cd: no such file (the log of member node1 has the details)";
-        assert_eq!(reported(format!("{old}; {missing}")), Outcome::Refused(missing.to_owned()));
+        assert_eq!(reported(format!("{old}; {missing}")), unapplied(missing));
         let waits = "device cd: it comes at its next start";
-        assert_eq!(reported(format!("{waits}; {old}")), Outcome::Late(format!("{PENDING_PREFIX}{waits}")));
-        assert_eq!(reported(old.to_owned()), Outcome::Refused(old.to_owned()));
-    }
-
-    #[test]
-    fn one_failure_among_changes_that_wait_counts() {
-        let waits = "device eth1: it gets this interface at its next start";
-        for (reason, expected) in [
-            (waits.to_owned(), true),
-            (format!("could not change the instance: {waits}; device eth2: it loses this one at its next start"), true),
-            (format!("{waits} (the log of member node1 has the details)"), true),
-            (format!("{waits}; device eth2: this member has no bridge br9"), false),
-            (format!("device eth0: this member has no bridge br9; {waits}"), false),
-            (format!("{waits}; could not apply limits.memory: Invalid argument"), false),
-            ("device eth1: no room for it; until its next start, the machine keeps what it had".to_owned(), false),
-        ] {
-            assert_eq!(waits_for_start(&reason), expected, "{reason}");
-        }
+        assert_eq!(reported(format!("{waits}; {old}")), unapplied(waits));
+        assert_eq!(reported(old.to_owned()), unapplied(old));
     }
 }

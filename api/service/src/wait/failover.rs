@@ -65,7 +65,7 @@ fn fate(
             return Err(format!("Starting {name}"));
         }
         let is_down = instance.run.intent == Intent::Running && !instance.runs();
-        let reason = || instance.current_report().and_then(|report| report.reason.clone());
+        let reason = || instance.current_report()?.reason_text();
         let why = is_down.then(|| reason().unwrap_or_else(|| "it did not start there".into()));
         return Ok(Fate { id: instance.id, to: Some(to), why });
     }
@@ -80,7 +80,7 @@ fn fate(
     let was_tried = instance.pending.highest_epoch > highest_epoch;
     let failure = if was_tried { instance.pending.move_failed.as_ref() } else { None };
     match failure {
-        Some(why) => stays(why.clone()),
+        Some(why) => stays(why.to_string()),
         None if !view.is_fenced(node) => stays("its member is back online".into()),
         None if !is_decided => Err("Choosing other members".into()),
         None => stays(refusal(view, instance).unwrap_or_else(|| "no other member has taken over yet".into())),

@@ -1,6 +1,7 @@
 //! Waits for root file systems that are moved, rebuilt or restored.
 
-use basalt_model::instance::{Instance, Intent, LiveStage, Move, Phase};
+use basalt_model::instance::{Instance, Intent, LiveStage, Phase, Report};
+use basalt_model::reason::Cause;
 use basalt_model::{Epoch, InstanceId};
 use serde_json::{Map, Value};
 use tokio::time::Instant;
@@ -65,7 +66,7 @@ pub async fn moved(
             Intent::Stopped | Intent::Deleted => false,
         };
         if live && cutover.has_begun() && is_down {
-            let why = instance.current_report().and_then(|report| report.reason.clone()).unwrap_or_default();
+            let why = instance.current_report().and_then(Report::reason_text).unwrap_or_default();
             let state = state(instance);
             let text = format!("The instance was moved, but does not run there: {why}. It is {state} on {member}");
             return Some(Err(Error::Refused(text)));
@@ -78,10 +79,10 @@ pub async fn moved(
 
 /// Returns the error for a move that was aborted, which has left the instance on `member`.
 fn aborted_move_error(instance: &Instance, member: &str, is_online: bool) -> Error {
-    let why = match instance.pending.move_failed.as_deref() {
-        Some(Move::TARGET_RESTARTED) => "the agent of the target member was restarted",
-        Some(why) => why,
-        None => "the move was aborted",
+    let why = match &instance.pending.move_failed {
+        Some(why) if why.has(Cause::TargetRestarted) => "the agent of the target member was restarted".to_owned(),
+        Some(why) => why.to_string(),
+        None => "the move was aborted".to_owned(),
     };
     let whereabouts = if is_online {
         format!("It is {} on {member}", state(instance))
@@ -133,7 +134,7 @@ pub async fn rebuilt(tasks: &TaskContext, id: InstanceId, epoch: Epoch, handle: 
         match (report.made, report.phase) {
             (true, _) if kept.is_empty() => Some(Ok(())),
             (true, _) | (false, Phase::Failed) => {
-                let why = report.reason.as_deref().unwrap_or("the member gave no reason");
+                let why = report.reason_text().unwrap_or_else(|| "the member gave no reason".into());
                 Some(Err(Error::Refused(format!("Failed rebuilding the root file system{kept}: {why}"))))
             }
             (false, Phase::Stopped | Phase::Running | Phase::Frozen) => None,

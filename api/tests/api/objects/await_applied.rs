@@ -29,7 +29,7 @@ impl World {
         let view = self.state();
         let instance = view.instances.values().find(|instance| instance.name.as_str() == name).unwrap();
         let generation = instance.generation;
-        let reason = Some(why.to_owned());
+        let reason = Some(why.into());
         let at = basalt_port::clock::now();
         let report = Report { generation, reason, at, ..instance.report.clone().unwrap() };
         self.propose(Command::Instance(InstanceCommand::Report { id: instance.id, report })).await;

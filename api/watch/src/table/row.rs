@@ -101,7 +101,9 @@ fn error(view: &StateView, instance: &Instance) -> String {
         (Some(owner), _) => format!("member {owner} is offline"),
         // The refusal has the load of members, and tenants see this row too.
         (None, Placement::Unplaced { refused: Some(_) }) => "no member can take the instance".into(),
-        (None, _) => instance.current_report().and_then(|report| report.reason.clone()).unwrap_or_default(),
+        (None, _) => {
+            instance.current_report().and_then(basalt_model::instance::Report::reason_text).unwrap_or_default()
+        }
     }
 }
 

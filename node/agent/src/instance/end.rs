@@ -1,8 +1,8 @@
 //! Guests that end without a request.
 
 use basalt_driver::State;
-use basalt_driver::guest::CRASHED;
 use basalt_model::instance::Instance;
+use basalt_model::reason::Cause;
 use basalt_model::{ClusterState, InstanceName, NodeId, ProjectName};
 use basalt_step::user_error::recorded;
 
@@ -45,14 +45,14 @@ pub(super) fn of(
         (State::Stopped, Step::Host(HostStep::Start) | Step::Notify(Message::DeleteEphemeral)) => true,
         (State::Stopped, Step::Notify(Message::Report { .. })) => true,
         // The engine keeps running after the guest's system has crashed.
-        (_, Step::Notify(Message::Report { reason: Some(why), .. })) => why.starts_with(CRASHED),
+        (_, Step::Notify(Message::Report { reason: Some(why), .. })) => why.cause == Cause::Crashed,
         _ => false,
     };
     steps.iter().any(reacts).then(|| End {
         project: instance.project.clone(),
         name: instance.name.clone(),
         kind: match &guest.failure {
-            Some(why) => EndKind::Crash(recorded(view, instance.id, me, why)),
+            Some(why) => EndKind::Crash(recorded(view, instance.id, me, &why.text)),
             None => EndKind::Shutdown,
         },
     })

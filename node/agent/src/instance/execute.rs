@@ -11,13 +11,15 @@ use std::sync::Arc;
 
 use basalt_model::command::{InstanceCommand, SnapshotCommand};
 use basalt_model::instance::{Instance, Intent, Phase, Report, StopMode};
+use basalt_model::reason::Problem;
 use basalt_model::volume::Job;
-use basalt_model::{Command, InstanceId, ProposeError, Rejected, SnapshotId, StateView, Timestamp};
+use basalt_model::{Command, InstanceId, SnapshotId, StateView, Timestamp};
 use basalt_step::StepError;
-use basalt_step::user_error::recorded;
+use basalt_step::user_error::{recorded, recorded_reason};
 
 use super::plan::{Actual, Desired, HostStep, Leftover, Message, Step, settled};
 use super::{memory, observe};
+use crate::tasks::propose;
 use crate::volume::execute::snapshot_size;
 use crate::volume::plan::VolumeStep;
 use crate::{Agent, Context};
@@ -40,7 +42,7 @@ pub(crate) enum Stopped {
 struct Status {
     phase: Phase,
     made: bool,
-    reason: Option<String>,
+    problems: Vec<Problem>,
 }
 
 /// Consequence of a failed step.
@@ -126,7 +128,7 @@ async fn settle_failure(
         Consequence::TryAgain => return Stopped::Later(error),
         Consequence::SnapshotFailed(id) => Command::Snapshot(snapshot_failed(ctx, wanted, id, &error.to_string())),
         Consequence::Report(phase, made) => {
-            let status = Status { phase, made, reason: Some(error.to_string()) };
+            let status = Status { phase, made, problems: error.problems() };
             let mut report = report(ctx, wanted, undone_request.unwrap_or(wanted.run.request), status);
             if retries_autostart {
                 // The guest has not run since the last report, so do not advance the time. Otherwise
@@ -174,7 +176,7 @@ async fn has_former_root(ctx: &Context, id: InstanceId) -> bool {
 /// Answers a pending request although the host's state cannot be read.
 pub(super) async fn give_up(ctx: &Context, wanted: &Desired, instance: &Instance, why: StepError) -> Stopped {
     let made = wanted.report.as_ref().is_some_and(|last_report| last_report.made);
-    let status = Status { phase: host::phase(ctx, instance).await, made, reason: Some(why.to_string()) };
+    let status = Status { phase: host::phase(ctx, instance).await, made, problems: why.problems() };
     let report = report(ctx, wanted, wanted.run.request, status);
     match propose(ctx, Command::Instance(InstanceCommand::Report { id: wanted.id, report })).await {
         Ok(()) => Stopped::Reported,
@@ -195,7 +197,7 @@ pub(super) async fn report_down_since_boot(
     if !is_shown_up || !host::waits_since_boot(ctx, instance).await {
         return Ok(());
     }
-    let status = Status { phase: Phase::Stopped, made: true, reason: Some(why.to_string()) };
+    let status = Status { phase: Phase::Stopped, made: true, problems: why.problems() };
     let report = report(ctx, wanted, wanted.run.request, status);
     propose(ctx, Command::Instance(InstanceCommand::Report { id: wanted.id, report })).await
 }
@@ -204,7 +206,7 @@ pub(super) async fn report_down_since_boot(
 /// boot. The next edit of its configuration, or the next full pass, tries again.
 fn is_already_reported(ctx: &Context, wanted: &Desired, phase: Phase, error: &StepError) -> bool {
     let retries_autostart = matches!(phase, Phase::Running | Phase::Frozen | Phase::Stopped);
-    let reason = recorded(&ctx.cluster.view(), wanted.id, ctx.me, &error.to_string());
+    let reason = recorded_reason(&ctx.cluster.view(), wanted.id, ctx.me, &error.problems());
     let same = |last_report: &Report| {
         last_report.request >= wanted.run.request
             && last_report.generation >= wanted.generation
@@ -252,13 +254,13 @@ async fn notify(ctx: &Context, view: &StateView, wanted: &Desired, message: &Mes
         Message::JobEnded(request) => {
             memory::record(ctx, view, wanted, false).await;
             // A job always leaves the guest stopped.
-            let status = Status { phase: Phase::Stopped, made: true, reason: None };
+            let status = Status { phase: Phase::Stopped, made: true, problems: Vec::new() };
             Command::Instance(InstanceCommand::Report { id, report: report(ctx, wanted, *request, status) })
         }
         Message::DeleteEphemeral => {
             if let Some(moving) = view.instances.get(&id).and_then(|instance| instance.placement.moving()) {
                 let target_epoch = moving.target_epoch;
-                let reason = "it is ephemeral and has stopped".to_owned();
+                let reason = "it is ephemeral and has stopped".into();
                 propose(ctx, Command::Instance(InstanceCommand::AbortMove { id, target_epoch, reason })).await?;
             }
             let intent = Intent::Deleted;
@@ -269,10 +271,10 @@ async fn notify(ctx: &Context, view: &StateView, wanted: &Desired, message: &Mes
         Message::Forget => Command::Instance(InstanceCommand::Forget { id, epoch }),
         Message::Report { phase, made, reason } => {
             if let Some(why) = reason {
-                tracing::info!(instance = %wanted.id, why, ?phase, "reporting a problem");
+                tracing::info!(instance = %wanted.id, why = why.text, ?phase, "reporting a problem");
             }
             memory::record(ctx, view, wanted, phase.runs()).await;
-            let status = Status { phase: *phase, made: *made, reason: reason.clone() };
+            let status = Status { phase: *phase, made: *made, problems: reason.iter().cloned().collect() };
             Command::Instance(InstanceCommand::Report { id, report: report(ctx, wanted, wanted.run.request, status) })
         }
     };
@@ -286,10 +288,10 @@ fn snapshot_failed(ctx: &Context, wanted: &Desired, id: SnapshotId, reason: &str
 
 /// Builds the report of the instance's state after `request`.
 fn report(ctx: &Context, wanted: &Desired, request: u64, status: Status) -> Report {
-    let Status { phase, made, reason } = status;
+    let Status { phase, made, problems } = status;
     let at = ctx.clock.now().max(earliest_report_time(wanted));
-    let reason = reason.filter(|reason| !reason.is_empty());
-    let reason = reason.map(|reason| recorded(&ctx.cluster.view(), wanted.id, ctx.me, &reason));
+    let has_reason = problems.iter().any(|problem| !problem.text.is_empty());
+    let reason = has_reason.then(|| recorded_reason(&ctx.cluster.view(), wanted.id, ctx.me, &problems));
     let epoch = wanted.epoch;
     let generation = wanted.generation;
     Report { epoch, generation, phase, made, request, reason, at }
@@ -298,12 +300,4 @@ fn report(ctx: &Context, wanted: &Desired, request: u64, status: Status) -> Repo
 /// Returns the earliest time that a report can have: an older one would be ignored.
 fn earliest_report_time(wanted: &Desired) -> Timestamp {
     wanted.report.as_ref().map_or(Timestamp::default(), |last| Timestamp(last.at.0 + 1))
-}
-
-/// Proposes a command. A rejection because the state has moved on is not an error: the next pass makes a new plan.
-async fn propose(ctx: &Context, command: Command) -> Result<(), StepError> {
-    match ctx.cluster.propose(command).await {
-        Ok(_) | Err(ProposeError::Rejected(Rejected::Stale(_) | Rejected::NotFound { .. })) => Ok(()),
-        Err(error) => Err(error.into()),
-    }
 }

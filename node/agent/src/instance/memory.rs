@@ -16,7 +16,6 @@ use std::sync::Arc;
 
 use basalt_driver::{Drivers, Error, GuestStatus, InstanceDriver, State};
 use basalt_model::instance::{Instance, Intent, Kind, Memory, StopMode};
-use basalt_model::keys::disk::SIZE_STATE;
 use basalt_model::keys::instance::{VOLATILE_LAST_STATE_MEMORY, VOLATILE_UUID_GENERATION};
 use basalt_model::{ClusterState, SnapshotId, StateView, quota};
 use basalt_step::StepError;
@@ -82,8 +81,8 @@ async fn save(
     }
     let spare = spare.filter(|spare| limit.is_none_or(|limit| *spare < limit));
     let Err(error) = engine.save(instance.id, name, spare.or(limit)).await else { return Ok(()) };
-    // The engine has only one limit, and its error always names this key, even if the reserve set the limit.
-    let is_at_reserve = spare.is_some() && matches!(&error, Error::Unsupported(why) if why.contains(SIZE_STATE.name()));
+    // The engine's error blames size.state, even if the reserve set the limit.
+    let is_at_reserve = spare.is_some() && matches!(error, Error::OverLimit(_));
     match view.root_pool(&instance.project, &instance.spec) {
         Some(pool) if is_at_reserve || is_full(&error) => {
             Err(StepError::NoSpace(format!("its memory cannot be saved: storage pool {pool} is full")))

@@ -18,6 +18,7 @@ mod keep;
 
 use basalt_driver::{GuestStatus, State};
 use basalt_model::instance::{Intent, Phase, Report, Run, StopMode};
+use basalt_model::reason::Problem;
 use basalt_model::volume::Job;
 use basalt_model::{Epoch, Generation, InstanceId, SnapshotId};
 
@@ -134,7 +135,7 @@ pub enum Message {
     Report {
         phase: Phase,
         made: bool,
-        reason: Option<String>,
+        reason: Option<Problem>,
     },
 }
 
@@ -205,7 +206,9 @@ fn with_volume(desired: &Desired, actual: &Actual) -> Vec<Step> {
     match volume_plan(desired, actual) {
         Plan::Stale => Vec::new(),
         Plan::Unusable(_) if has_failed => without_volume(desired),
-        Plan::Unusable(why) => vec![Message::Report { phase: Phase::Failed, made, reason: Some(why.into()) }.into()],
+        Plan::Unusable(why) => {
+            vec![Message::Report { phase: Phase::Failed, made, reason: Some(Problem::other(why)) }.into()]
+        }
         Plan::First(steps) => expand(steps),
         Plan::Last(last) => {
             let steps = if settled(desired) { keep(desired, actual) } else { execute(desired, actual) };
@@ -295,7 +298,7 @@ fn execute(desired: &Desired, actual: &Actual) -> Vec<Step> {
         // Pause even a paused guest: the step clears state that an aborted migration has left in the engine.
         (Intent::Frozen, State::Running | State::Frozen) => vec![HostStep::Pause.into(), report(Phase::Frozen)],
         (Intent::Frozen, State::Stopped) => {
-            let reason = Some("Instance is not running".into());
+            let reason = Some(Problem::other("Instance is not running"));
             vec![Message::Report { phase: Phase::Stopped, made: true, reason }.into()]
         }
         (Intent::Deleted, _) => Vec::new(),

@@ -43,7 +43,7 @@ impl Stateful for FakeDriver {
                 State::Running => {}
             }
             if limit.is_some_and(|limit| limit < SIZE) {
-                return Err(Error::Unsupported("its memory exceeds the size limit".into()));
+                return Err(Error::OverLimit("its memory exceeds the size limit".into()));
             }
             let Some(directory) = &guest.directory else {
                 return Err(Error::Unsupported("containers have no directory for saved memory".into()));

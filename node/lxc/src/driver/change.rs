@@ -86,13 +86,13 @@ impl LxcDriver {
             let detail = "the container was started by an earlier release: restart it to change its devices".to_owned();
             errors.push(Error::Step { id: guest.id, doing: CHANGE, detail, source: None });
             parts.devices = previous.devices;
-            return Ok(Some(Outcome { config: parts.text(), has_start, failure: Error::of_changes(guest.id, errors) }));
+            return Ok(Some(Outcome { config: parts.text(), has_start, failure: Error::of_changes(errors) }));
         }
         let changed = self.change_devices(&running, previous, &mut parts, failures).await?;
         let Some(failures) = changed else { return Ok(None) };
         errors.extend(failures.into_iter().map(|(name, failure)| failure.into_error(guest.id, &name)));
         let config = if errors.is_empty() { text } else { parts.text() };
-        Ok(Some(Outcome { config, has_start, failure: Error::of_changes(guest.id, errors) }))
+        Ok(Some(Outcome { config, has_start, failure: Error::of_changes(errors) }))
     }
 
     /// Applies the limits, and reverts in `parts` those that the kernel refuses. Returns the kernel's errors.

@@ -23,7 +23,6 @@ use serde::{Deserialize, Serialize};
 
 use crate::device::{Device, Entry, Interface, changes, target};
 
-/// The API recognises by the last words that a change only waits for the next start.
 const NEEDS_RESTART: &str = "such an interface cannot change while the instance runs: it changes at its next start";
 
 /// Plugs devices into a running guest, and unplugs them.
@@ -87,9 +86,8 @@ impl Failure {
         let named = |why: String| if why.starts_with(&name) { why } else { name + &why };
         match self {
             Failure::Refused(why) => Error::Unsupported(named(why)),
-            Failure::Waits(why) | Failure::Failed(why) => {
-                Error::Step { id, doing: CHANGE, detail: named(why), source: None }
-            }
+            Failure::Waits(why) => Error::Deferred { id, doing: CHANGE, detail: named(why) },
+            Failure::Failed(why) => Error::Step { id, doing: CHANGE, detail: named(why), source: None },
         }
     }
 }

@@ -153,7 +153,7 @@ async fn an_interface_of_the_host_moves() {
         nics.push(nic("eth7", "br7"));
         // Not a refusal that would keep the guest from being restarted.
         let error = driver.prepare(&GuestSpec { nics, ..guest.clone() }).await.unwrap_err();
-        let Error::Step { detail, .. } = &error else { panic!("{error:?}") };
+        let Error::Deferred { detail, .. } = &error else { panic!("{error:?}") };
         assert!(detail.starts_with("device nic-eth5: ") && detail.ends_with("at its next start"), "{detail}");
         assert_eq!(output(&driver, guest.id, seen).await, "eth5 eth7 lo\n1400");
     }

@@ -116,7 +116,7 @@ async fn a_reboot_that_fails_says_why() {
         assert!(Instant::now() < deadline, "it does not end");
         tokio::time::sleep(Duration::from_millis(50)).await;
     };
-    let why = ended.failure.unwrap();
+    let why = ended.failure.unwrap().text;
     assert!(why.contains("/data") && why.contains("No such file"), "{why}");
     std::fs::create_dir(&data).unwrap();
     guest.start = 2;

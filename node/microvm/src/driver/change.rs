@@ -61,7 +61,10 @@ impl MicroDriver {
         let mut later: Vec<String> = changed.into_iter().map(|name| format!("device {name}")).collect();
         later.extend((wanted.processors != has.processors).then(|| LIMITS_CPU.to_string()));
         later.extend((wanted.memory > has.memory).then(|| format!("{LIMITS_MEMORY} above {} MiB", has.memory >> 20)));
-        let waits = |what| refused(id, format!("{what}: a microVM applies this at its next start"));
+        let waits = |what| {
+            let detail = format!("{what}: a microVM applies this at its next start");
+            Error::Deferred { id, doing: CHANGE, detail }
+        };
         let mut failed: Vec<Error> = later.into_iter().map(waits).collect();
         // A removal cannot be deferred: the volume would count as unused, and could be deleted while the guest uses it.
         let keeps = |name| refused(id, format!("device {name}: a microVM cannot lose it while it runs: stop it first"));

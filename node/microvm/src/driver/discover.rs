@@ -2,14 +2,14 @@
 
 use std::time::Duration;
 
-use basalt_driver::guest::CRASHED;
 use basalt_driver::host::process::Process;
 use basalt_driver::host::record::{Run, Stamp, Started};
 use basalt_driver::host::step;
 use basalt_driver::host::watch::WatchTarget;
 use basalt_driver::{Error, GuestStatus, State};
 use basalt_model::InstanceId;
-use basalt_vm::console::with_last_words;
+use basalt_model::reason::{Cause, Problem};
+use basalt_vm::console::panic_reason;
 use basalt_vm::launch::failure;
 use basalt_vm::process::{process_of, started};
 use basalt_vmm::protocol::Stage;
@@ -71,13 +71,13 @@ impl MicroDriver {
     }
 
     /// Returns the state, and the reason if the monitor has paused the guest by itself or the guest has crashed.
-    pub(super) async fn state(&self, id: InstanceId, process: Process) -> (State, Option<String>) {
+    pub(super) async fn state(&self, id: InstanceId, process: Process) -> (State, Option<Problem>) {
         match self.host.monitor(id).status().await {
             Ok(status) if status.stage == Stage::Running => {
-                let crash = || with_last_words(&self.host.directory(id), format!("{CRASHED} (panic)"));
+                let crash = || Problem::new(Cause::Crashed, panic_reason(&self.host.directory(id)));
                 (State::Running, status.has_panicked.then(crash))
             }
-            Ok(status) => (State::Frozen, status.problem.as_deref().map(printable)),
+            Ok(status) => (State::Frozen, status.problem.as_deref().map(printable).map(Problem::other)),
             Err(_) if !process.alive() => (State::Stopped, None),
             Err(error) => {
                 tracing::debug!(instance = %id, %error, "assuming the guest is running until its monitor responds or exits");
@@ -104,7 +104,7 @@ impl MicroDriver {
             let directory = self.host.directory(id);
             let of_monitor =
                 || failure(PROGRAM, &directory.file("status"), &directory.file(LOG)).as_deref().map(printable);
-            problem = identity::failure(&directory).or_else(of_monitor);
+            problem = identity::failure(&directory).or_else(of_monitor).map(Problem::other);
         }
         Ok(GuestStatus {
             id,

@@ -70,7 +70,7 @@ impl MicroDriver {
         }
         let failure = match old.is_some() && self.discover(id, true).await?.1.is_some() {
             // Before the stamp, so that an interrupted change is repeated.
-            true => Error::of_changes(id, self.change_guest(guest).await?),
+            true => Error::of_changes(self.change_guest(guest).await?),
             false => self.hardware(guest).await.map(|_| None)?,
         };
         let host_names = guest.nics.iter().map(|nic| nic.host_name.clone()).collect();

@@ -5,16 +5,15 @@
 
 use std::io;
 
-use basalt_driver::guest::CRASHED;
 use basalt_driver::host::record::Directory;
 use basalt_runtime::{fs, ignore_missing};
-use basalt_vm::console::with_last_words;
+use basalt_vm::console::panic_reason;
 
 const FILE: &str = "crash";
 
 /// Records that the guest operating system has crashed.
 pub(super) fn begin(directory: &Directory) -> io::Result<()> {
-    fs::write(directory.file(FILE), with_last_words(directory, format!("{CRASHED} (panic)")))
+    fs::write(directory.file(FILE), panic_reason(directory))
 }
 
 /// Returns the reason for the recorded crash, if there is one.
@@ -40,11 +39,14 @@ mod tests {
         std::fs::create_dir(directory.path()).unwrap();
         assert_eq!((reported(&directory), end(&directory).unwrap()), (None, false));
         begin(&directory).unwrap();
-        assert_eq!(reported(&directory).unwrap(), format!("{CRASHED} (panic)"), "it has printed nothing");
+        assert_eq!(reported(&directory).unwrap(), "the guest's system has crashed (panic)", "it has printed nothing");
         std::fs::write(directory.file("console.log"), "1\n2\n3\n4\n\r\n5\r\n\x1b[31mpanic\x1b[0m\x07\n").unwrap();
         begin(&directory).unwrap();
         let words = r"2 | 3 | 4 | 5 | \u{1b}[31mpanic\u{1b}[0m\u{7}";
-        assert_eq!(reported(&directory).unwrap(), format!("{CRASHED} (panic). Its console ended with: {words}"));
+        assert_eq!(
+            reported(&directory).unwrap(),
+            format!("the guest's system has crashed (panic). Its console ended with: {words}")
+        );
         assert_eq!((end(&directory).unwrap(), reported(&directory)), (true, None));
     }
 }

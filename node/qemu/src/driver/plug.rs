@@ -45,7 +45,12 @@ const LAST_RELEASE_TIMEOUT: Duration = Duration::from_millis(500);
 const LIST_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The reason for each failed change, by device name.
-type Failures = BTreeMap<String, String>;
+type Failures = BTreeMap<String, BoxError>;
+
+/// The error of a change that applies only at the next start.
+#[derive(Debug, thiserror::Error)]
+#[error("{0}")]
+struct Deferred(String);
 
 impl QemuDriver {
     /// Gives a running VM the devices of a new configuration, and notifies it of disks that have grown. Returns why
@@ -75,8 +80,9 @@ impl QemuDriver {
         }
         let failed = |detail| Error::Step { id, doing: CHANGE, detail, source: None };
         self.follow_growth(id, &record, &wanted).await.map_err(|why| failed(chain(&*why)))?;
+        let deferred = |detail| Error::Deferred { id, doing: CHANGE, detail };
         let tpm = guest.vm()?.tpm.as_ref();
-        errors.extend(record.devices.as_ref().and_then(|devices| devices.deferred_tpm_change(tpm)).map(failed));
+        errors.extend(record.devices.as_ref().and_then(|devices| devices.deferred_tpm_change(tpm)).map(deferred));
         let directories = self.unmount_removed_directories(guest, &record, &wanted, &unknown).await;
         let groups =
             if directories.is_empty() { Vec::new() } else { self.group(id).create().map_err(step(id, CHANGE))? };
@@ -98,7 +104,10 @@ impl QemuDriver {
         let failures = changed.map_err(|why| failed(chain(&*why)))?;
         let plugged = directories.into_iter().filter(|directory| !failures.contains_key(&directory.name));
         errors.extend(self.mount_directories(id, &plugged.collect::<Vec<_>>()).await);
-        errors.extend(failures.into_iter().map(|(name, why)| failed(format!("device {name}: {why}"))));
+        for (name, why) in failures {
+            let detail = format!("device {name}: {}", chain(&*why));
+            errors.push(if why.is::<Deferred>() { deferred(detail) } else { failed(detail) });
+        }
         Ok(errors)
     }
 
@@ -171,7 +180,7 @@ impl Slots<'_> {
             };
             if let Err(why) = replaced {
                 refused.push(device);
-                failures.insert(device.name().to_owned(), chain(&*why));
+                failures.insert(device.name().to_owned(), why);
             }
         }
         for attached in &old {
@@ -180,7 +189,7 @@ impl Slots<'_> {
                 && self.devices.plugged.contains(attached)
                 && let Err(why) = self.unplug(attached).await
             {
-                failures.insert(attached.device.name().to_owned(), chain(&*why));
+                failures.insert(attached.device.name().to_owned(), why);
             }
         }
         self.adjust_disks(wanted, &mut failures).await?;
@@ -196,7 +205,7 @@ impl Slots<'_> {
             return Err(format!("this member has no bridge {bridge}").into());
         }
         if let Some(what) = device.built_in() {
-            return Err(format!("the VM gets {what} at its next start").into());
+            return Err(Deferred(format!("the VM gets {what} at its next start")).into());
         }
         let excluded =
             |attached: &&Plugged| attached.device.excludes(device) && self.devices.plugged.contains(attached);
@@ -240,7 +249,7 @@ impl Slots<'_> {
         let mut failures = Failures::new();
         for attached in gone {
             if let Err(why) = self.unplug(&attached).await {
-                failures.insert(attached.device.name().to_owned(), chain(&*why));
+                failures.insert(attached.device.name().to_owned(), why);
             }
         }
         Ok(failures)
@@ -249,14 +258,15 @@ impl Slots<'_> {
     /// Plugs in a device. After a failure, removes the parts that were already created.
     async fn plug(&mut self, device: &Device) -> Result<(), BoxError> {
         let new = Plugged { place: self.devices.free_place(device), device: disks::as_plugged(device) };
+        let deferred = |why: &str| Err(Deferred(format!("{why} at its next start")).into());
         if !self.devices.has_place(&new) {
-            return Err("all ports of the VM are in use: the device is added at its next start".into());
+            return deferred("all ports of the VM are in use: the device is added");
         }
         if self.devices.merges_memory && matches!(device, Device::FileSystem(_)) {
-            return Err("the VM was started with limits.memory.merge: the directory is added at its next start".into());
+            return deferred("the VM was started with limits.memory.merge: the directory is added");
         }
         if self.devices.private_memory && matches!(device, Device::FileSystem(_)) {
-            return Err("the VM was started with private memory: the directory is added at its next start".into());
+            return deferred("the VM was started with private memory: the directory is added");
         }
         self.devices.plugged.push(new.clone());
         let made = match self.write() {
@@ -330,7 +340,7 @@ impl Slots<'_> {
     /// Unplugs a device, or removes what is left of it.
     async fn unplug(&mut self, attached: &Plugged) -> Result<(), BoxError> {
         if let Some(what) = attached.device.built_in() {
-            return Err(format!("the VM loses {what} at its next start").into());
+            return Err(Deferred(format!("the VM loses {what} at its next start")).into());
         }
         let limit = self.deadline.saturating_duration_since(Instant::now()).max(LAST_RELEASE_TIMEOUT);
         self.qmp.unplug(&attached.id(), limit).await?;

@@ -78,7 +78,7 @@ impl QemuDriver {
         let can_start = self.prerequisites(guest).await.map(drop);
         let failure = match runs {
             // Before the stamp, so that an interrupted change is repeated.
-            true => Error::of_changes(id, self.change_guest(guest, can_start.err()).await),
+            true => Error::of_changes(self.change_guest(guest, can_start.err()).await),
             false => {
                 can_start?;
                 None

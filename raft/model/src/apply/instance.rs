@@ -102,17 +102,17 @@ impl Change for InstanceCommand {
             | InstanceCommand::RefusePlacement { .. }
             | InstanceCommand::UpdateSpec { .. }
             | InstanceCommand::SetRun { .. }
-            | InstanceCommand::Report { .. }
             | InstanceCommand::Forget { .. }
             | InstanceCommand::SetVolatile { .. } => 1,
+            InstanceCommand::Report { report, .. } => report.since(),
+            InstanceCommand::AbortMove { reason, .. } => reason.since().max(2),
             InstanceCommand::Restore { .. }
             | InstanceCommand::AssignMove { .. }
             | InstanceCommand::CommitMove { .. }
-            | InstanceCommand::AbortMove { .. }
             | InstanceCommand::Evacuate { .. } => 2,
             InstanceCommand::Rebuild { spec, .. } => spec.origin.since().max(2),
-            InstanceCommand::AbortRebuild { .. }
-            | InstanceCommand::Import { .. }
+            InstanceCommand::AbortRebuild { report, .. } => report.since().max(LEVEL_9),
+            InstanceCommand::Import { .. }
             | InstanceCommand::Refresh { .. }
             | InstanceCommand::Receive { .. }
             | InstanceCommand::MoveRunning { .. }

@@ -15,6 +15,7 @@ use super::{Outcome, exists, expect_generation, not_found};
 use crate::evacuation::Evacuation;
 use crate::instance::{Instance, Live, LiveStage, Move, MovePlan, Phase, Placed, Placement, Report};
 use crate::level::{LEVEL_9, LEVEL_10, LEVEL_11};
+use crate::reason::Reason;
 use crate::snapshot::Stage;
 use crate::target::Target;
 use crate::volume::CustomVolume;
@@ -233,7 +234,7 @@ pub(super) fn assign(
         return Err(Rejected::Stale(format!("instance {} is already on its way", found.name)));
     }
     if current_move.live.is_some() && node == current_move.from {
-        return abort(state, id, target_epoch, "it is on that member already");
+        return abort(state, id, target_epoch, &"it is on that member already".into());
     }
     let carried = if node == current_move.from { Vec::new() } else { state.volumes_moving_with(id) };
     check_volumes_on_target(state, &found, &current_move.plan, &carried, node)?;
@@ -313,7 +314,7 @@ pub(super) fn arrive(state: &mut ClusterState, id: InstanceId, target_epoch: Epo
         if group.is_shared() {
             state.clone_from(&before);
         }
-        return abort(state, id, target_epoch, &why.to_string());
+        return abort(state, id, target_epoch, &why.to_string().into());
     }
     attached_move::arrive(state, &group.volumes, node, target_epoch);
     moves().try_for_each(|(instance, moving)| change_owner(state, instance, moving, node, at))
@@ -363,17 +364,17 @@ fn change_owner(
 }
 
 /// Aborts the move; the owner stays the same.
-pub(super) fn abort(state: &mut ClusterState, id: InstanceId, target_epoch: Epoch, reason: &str) -> Outcome {
+pub(super) fn abort(state: &mut ClusterState, id: InstanceId, target_epoch: Epoch, reason: &Reason) -> Outcome {
     let (found, _) = find_move(state, id, target_epoch)?;
     found.pending.moves_with.into_iter().chain([id]).try_for_each(|id| abort_one(state, id, target_epoch, reason))
 }
 
-fn abort_one(state: &mut ClusterState, id: InstanceId, target_epoch: Epoch, reason: &str) -> Outcome {
+fn abort_one(state: &mut ClusterState, id: InstanceId, target_epoch: Epoch, reason: &Reason) -> Outcome {
     let (_, current_move) = find_move(state, id, target_epoch)?;
     let mut instance = find(state, id)?;
     instance.pending.moves_with.clear();
     instance.placement = Placement::On { node: current_move.from, epoch: current_move.epoch };
-    instance.pending.move_failed = Some(reason.to_owned());
+    instance.pending.move_failed = Some(reason.clone());
     instance.pending.chosen = None;
     if current_move.stage().is_some_and(|stage| stage != LiveStage::Copying) {
         // The owner starts the guest if it is down, and resumes it if it is paused. One that is still running is not
@@ -389,6 +390,6 @@ pub(super) fn abort_all(state: &mut ClusterState, node: NodeId, reason: &str) {
         state.concerning(node).filter_map(|i| i.placement.moving_to(node).map(|m| (i.id, m.target_epoch))).collect();
     for (id, target_epoch) in bound {
         // This fails only if the move was already aborted together with another instance of its group.
-        let _ = abort(state, id, target_epoch, reason);
+        let _ = abort(state, id, target_epoch, &reason.into());
     }
 }

@@ -136,13 +136,13 @@ pub(super) fn accept_report(state: &mut ClusterState, id: InstanceId, report: &R
         super::snapshot_group::keep_restored_volumes(state, id);
     }
     if restored {
-        super::restore::end(state, id, report.reason.as_deref())?;
+        super::restore::end(state, id, report.reason_text().as_deref())?;
     }
     if rebuilt {
         super::rebuild::remove_former_snapshots(state, id);
     }
     match refreshed {
-        Some(true) => return super::refresh::end(state, id, report.reason.as_deref()),
+        Some(true) => return super::refresh::end(state, id, report.reason_text().as_deref()),
         // The refresh is unfinished, so its source stays protected.
         Some(false) => {}
         None if made || report.phase == Phase::Failed => super::copy::end(state, id, made),

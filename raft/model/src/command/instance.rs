@@ -6,6 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::evacuation::Evacuation;
 use crate::instance::{CopyOf, Instance, Intent, LiveStage, Memory, MovePlan, Report, Spec, StopMode};
+use crate::reason::Reason;
 use crate::snapshot::Snapshot;
 use crate::{Epoch, Generation, InstanceId, InstanceName, NodeId, SnapshotId, Timestamp};
 
@@ -105,7 +106,7 @@ pub enum InstanceCommand {
         id: InstanceId,
         #[serde(rename = "landing")]
         target_epoch: Epoch,
-        reason: String,
+        reason: Reason,
     },
     /// Level 2: one step in executing a member's order for one instance.
     #[serde(rename = "Trip")]

@@ -8,6 +8,7 @@ use crate::level::LEVEL_10;
 use crate::member::Health;
 use crate::network::nic::fixed;
 use crate::pool::PoolStatus;
+use crate::reason::Reason;
 use crate::volume::{COLLECTION, CustomVolume, Origin};
 use crate::warning::{Cause, Kind, Status, Warning};
 use crate::{ClusterState, NodeId, Timestamp, VolumeId, WarningId, traffic};
@@ -16,8 +17,6 @@ use crate::{ClusterState, NodeId, Timestamp, VolumeId, WarningId, traffic};
 const RESOLVED_RETENTION_SECS: u64 = 24 * 3600;
 /// Seconds that members have to replicate a new image before a warning is raised.
 const REPLICATION_GRACE_SECS: u64 = 300;
-/// The phrase in a driver's report that marks a change as deferred until the guest restarts.
-const NEXT_START: &str = "at its next start";
 
 /// Returns the problems visible in the replicated state, with their messages. `voters` are the voting members.
 pub fn causes(state: &ClusterState, voters: &[NodeId], at: Timestamp) -> BTreeMap<Cause, String> {
@@ -36,8 +35,10 @@ pub fn causes(state: &ClusterState, voters: &[NodeId], at: Timestamp) -> BTreeMa
         }
     }
     for instance in state.instances.values() {
-        let why: Vec<String> =
-            failure(instance).into_iter().chain(fixed::unusable_address_warnings(state, instance)).collect();
+        let failure = failure(instance);
+        let unusable_addresses = fixed::unusable_address_warnings(state, instance);
+        let is_deferred = failure.as_ref().is_some_and(Reason::is_deferred) && unusable_addresses.is_empty();
+        let why: Vec<String> = failure.iter().map(Reason::to_string).chain(unusable_addresses).collect();
         if why.is_empty() {
             continue;
         }
@@ -45,7 +46,7 @@ pub fn causes(state: &ClusterState, voters: &[NodeId], at: Timestamp) -> BTreeMa
         let node = instance.placement.owner().map(|(node, _)| node);
         let project = Some(instance.project.clone());
         let why = why.join("; ");
-        let waits = state.feature_level >= LEVEL_10 && instance.runs() && waits_for_start(&why);
+        let waits = state.feature_level >= LEVEL_10 && instance.runs() && is_deferred;
         let kind = if waits { Kind::DeferredChange } else { Kind::InstanceFailure };
         found.insert(Cause { kind, project, entity, node }, why);
     }
@@ -152,14 +153,9 @@ fn add_backup_failures(state: &ClusterState, found: &mut BTreeMap<Cause, String>
     }
 }
 
-/// Whether all changes that the owner reports as not applied to a running guest only wait for its next start.
-pub fn waits_for_start(reason: &str) -> bool {
-    reason.split("; ").all(|part| part.contains(NEXT_START))
-}
-
-fn failure(instance: &Instance) -> Option<String> {
+fn failure(instance: &Instance) -> Option<Reason> {
     match (&instance.placement, instance.current_report()) {
-        (Placement::Unplaced { refused: Some(why) }, _) => Some(why.clone()),
+        (Placement::Unplaced { refused: Some(why) }, _) => Some(why.as_str().into()),
         // A running guest has a reason if part of its configuration could not be applied, but also if it refused to
         // stop; the user who requested the stop already got that error.
         (Placement::On { .. }, Some(report)) => match (report.phase, instance.run.intent) {

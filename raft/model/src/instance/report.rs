@@ -2,11 +2,8 @@
 
 use serde::{Deserialize, Serialize};
 
+use crate::reason::{Cause, Reason};
 use crate::{Epoch, Generation, Timestamp};
-
-/// The [`Report::reason`] of a running VM whose QEMU hangs.
-pub const UNRESPONSIVE: &str =
-    "QEMU does not respond, so the VM may be stalled: check the member's storage, or stop it with --force";
 
 /// State of the guest, as reported by its owner.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -39,11 +36,26 @@ pub struct Report {
     /// Last request that was executed, or that failed permanently.
     pub request: u64,
     /// Why the request failed, or what has gone wrong since.
-    pub reason: Option<String>,
+    pub reason: Option<Reason>,
     pub at: Timestamp,
 }
 
 impl Report {
+    /// Whether the reason includes a problem with this cause.
+    pub fn has(&self, cause: Cause) -> bool {
+        self.reason.as_ref().is_some_and(|reason| reason.has(cause))
+    }
+
+    /// Returns the reason as users see it.
+    pub fn reason_text(&self) -> Option<String> {
+        self.reason.as_ref().map(Reason::to_string)
+    }
+
+    /// Returns the lowest feature level at which all members can store the report.
+    pub(crate) fn since(&self) -> u32 {
+        self.reason.as_ref().map_or(1, Reason::since)
+    }
+
     /// Whether the guest is down, but its owner will start it without a request: repeatedly if a start after host boot
     /// has failed, or after the next boot.
     pub fn starts_by_itself(&self) -> bool {

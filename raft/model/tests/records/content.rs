@@ -180,8 +180,15 @@ fn a_refresh_replaces_what_the_source_has_no_more() {
         let epoch = Epoch(1);
         let generation = Generation(1);
         let at = Timestamp(9);
-        let report =
-            Report { epoch, generation, phase: Phase::Stopped, made: true, request: 1, reason: failed.clone(), at };
+        let report = Report {
+            epoch,
+            generation,
+            phase: Phase::Stopped,
+            made: true,
+            request: 1,
+            reason: failed.clone().map(Into::into),
+            at,
+        };
         world.ok(Command::Instance(InstanceCommand::Report { id: id("a"), report }));
         let ended = world.get("a");
         assert_eq!((ended.phase(), ended.settled()), (Some(Phase::Stopped), true));
@@ -220,8 +227,15 @@ fn a_refresh_may_come_from_outside() {
         let epoch = Epoch(1);
         let generation = Generation(1);
         let at = Timestamp(9);
-        let report =
-            Report { epoch, generation, phase: Phase::Stopped, made: true, request: 1, reason: failed.clone(), at };
+        let report = Report {
+            epoch,
+            generation,
+            phase: Phase::Stopped,
+            made: true,
+            request: 1,
+            reason: failed.clone().map(Into::into),
+            at,
+        };
         world.ok(Command::Instance(InstanceCommand::Report { id: id("a"), report }));
         assert_eq!(world.get("a").pending.refresh_failed, failed);
         let stages: Vec<_> = world.0.snapshots_of(id("a")).map(|s| (s.id, s.stage.clone())).collect();

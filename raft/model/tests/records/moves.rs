@@ -24,7 +24,7 @@ fn a_move_has_one_commit_and_its_aborts_leave_all_as_it_was() {
     }
     world.ok(abort(2));
     assert_eq!(world.get("a").placement, Placement::On { node: A, epoch: Epoch(1) });
-    assert_eq!(world.get("a").pending.move_failed.as_deref(), Some("no space"));
+    assert_eq!(world.get("a").pending.move_failed, Some("no space".into()));
     // The word of the first try comes too late, whatever it says.
     world.ok(away);
     assert!(matches!(world.refused(landed(2)), Rejected::Stale(_)));
@@ -51,7 +51,7 @@ fn a_move_whose_plan_no_longer_holds_is_aborted_at_its_commit() {
     world.create("z", Origin::Empty);
     world.ok(landed(2));
     assert_eq!(world.get("a").placement.owner(), Some((A, Epoch(1))));
-    assert!(world.get("a").pending.move_failed.as_ref().unwrap().contains("already exists"));
+    assert!(world.get("a").pending.move_failed.as_ref().unwrap().to_string().contains("already exists"));
 }
 
 #[test]

@@ -151,7 +151,7 @@ pub(crate) fn landed(target_epoch: u64) -> Command {
 }
 
 pub(crate) fn abort(target_epoch: u64) -> Command {
-    let reason = "no space".to_owned();
+    let reason = "no space".into();
     Command::Instance(InstanceCommand::AbortMove { id: id("a"), target_epoch: Epoch(target_epoch), reason })
 }
 

@@ -49,7 +49,7 @@ fn a_group_is_taken_over_in_one_commit() {
     world.ok(begin(1, Work::Restore(shot(2)), &[]));
     world.ok(take_over("a"));
     world.ok(Command::Instance(InstanceCommand::AbortMove { id: b, target_epoch: Epoch(2), reason: "full".into() }));
-    assert_eq!(world.get("a").pending.move_failed.as_deref(), Some("full"));
+    assert_eq!(world.get("a").pending.move_failed, Some("full".into()));
     world.ok(take_over("a"));
     world.ok(take_over("b"));
     for change in [run("b", Intent::Deleted), run("b", Intent::Stopped), world.attach("b", None)] {

@@ -7,9 +7,9 @@
 //!   that start failed    --> reported as stopped with the reason: start again, until its user makes another request
 //! ```
 
-use basalt_driver::guest::CRASHED;
 use basalt_driver::{GuestStatus, State};
-use basalt_model::instance::{Intent, Phase, Report, UNRESPONSIVE};
+use basalt_model::instance::{Intent, Phase, Report};
+use basalt_model::reason::Cause;
 
 use super::{Actual, Desired, HostStep, Message, Step, report, start, stopped};
 
@@ -25,8 +25,8 @@ pub(super) fn keep(desired: &Desired, actual: &Actual) -> Vec<Step> {
         (Phase::Failed, State::Stopped) => return Vec::new(),
         (Phase::Running, State::Running) => {
             let failure = actual.guest.as_ref().and_then(|guest| guest.failure.clone());
-            let is_reported = |reason: &str| reason.starts_with(CRASHED) || reason == UNRESPONSIVE;
-            if failure.is_some() != last_report.reason.as_deref().is_some_and(is_reported) {
+            let is_reported = last_report.has(Cause::Crashed) || last_report.has(Cause::Unresponsive);
+            if failure.is_some() != is_reported {
                 steps.push(Message::Report { phase: Phase::Running, made: true, reason: failure }.into());
             }
         }

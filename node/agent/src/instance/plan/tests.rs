@@ -1,6 +1,6 @@
-use basalt_driver::guest::CRASHED;
 use basalt_driver::{GuestStatus, State};
 use basalt_model::instance::{Intent, Phase, Report, Run, StopMode};
+use basalt_model::reason::{Cause, Problem};
 use basalt_model::volume::{Job, Work};
 use basalt_model::{Epoch, Generation, InstanceId, SnapshotId, Timestamp};
 
@@ -69,13 +69,13 @@ fn guest(state: State, start: u64) -> GuestStatus {
 
 #[test]
 fn a_crash_is_reported_until_the_guest_has_rebooted() {
-    let why = Some(format!("{CRASHED} (panic)"));
+    let why = Some(Problem::new(Cause::Crashed, "panic"));
     let mut desired = reported(wanted(Intent::Running, 1, 1), Phase::Running, 1);
     let crashed = host(Some(GuestStatus { failure: why.clone(), ..guest(State::Running, 1) }));
     let report_step =
         |reason| -> Vec<Step> { vec![Message::Report { phase: Phase::Running, made: true, reason }.into()] };
     assert_eq!(plan(&desired, &crashed), report_step(why.clone()));
-    desired.report.as_mut().unwrap().reason = why;
+    desired.report.as_mut().unwrap().reason = why.map(Into::into);
     assert_eq!(plan(&desired, &crashed), Vec::<Step>::new());
     assert_eq!(plan(&desired, &host(Some(guest(State::Running, 1)))), report_step(None));
 }
@@ -182,12 +182,12 @@ fn a_guest_that_ends_by_itself_stays_down_unless_autorestart() {
 
 #[test]
 fn an_unresponsive_engine_is_reported_until_it_responds() {
-    let reason = Some(basalt_model::instance::UNRESPONSIVE.to_owned());
+    let reason = Some(Problem::new(Cause::Unresponsive, "no answer"));
     let mut desired = reported(wanted(Intent::Running, 1, 1), Phase::Running, 1);
     let hangs = host(Some(GuestStatus { failure: reason.clone(), ..guest(State::Running, 1) }));
     let report = |reason| [Step::from(Message::Report { phase: Phase::Running, made: true, reason })];
     assert_eq!(plan(&desired, &hangs), report(reason.clone()));
-    desired.report.as_mut().unwrap().reason = reason;
+    desired.report.as_mut().unwrap().reason = reason.map(Into::into);
     assert_eq!(plan(&desired, &hangs), []);
     assert_eq!(plan(&desired, &host(Some(guest(State::Running, 1)))), report(None));
 }
@@ -434,9 +434,9 @@ fn who_waits_for_a_snapshot_of_a_lost_volume_is_reported() {
 
 #[test]
 fn a_failure_of_the_engine_is_reported() {
-    let failed = host(Some(GuestStatus { failure: Some("it was killed".into()), ..guest(State::Stopped, 1) }));
+    let failed = host(Some(GuestStatus { failure: Some(Problem::other("it was killed")), ..guest(State::Stopped, 1) }));
     let desired = reported(wanted(Intent::Running, 1, 1), Phase::Running, 1);
-    let reason = Some("it was killed".into());
+    let reason = Some(Problem::other("it was killed"));
     assert_eq!(plan(&desired, &failed), [Message::Report { phase: Phase::Failed, made: true, reason }.into()]);
     // Once reported, a failure changes nothing more; an instance with autorestart starts again.
     assert_eq!(plan(&reported(wanted(Intent::Running, 1, 1), Phase::Failed, 1), &failed), []);

@@ -107,21 +107,21 @@ impl QemuDriver {
     /// The guest makes no progress, or gets the full size only at its next start.
     pub(in crate::driver) async fn resized(&self, id: InstanceId, asked: Resizing) -> Result<(), Error> {
         let Resizing { target, deferred } = asked;
-        let failed = |detail: String| Error::Step { id, doing: STEP, detail, source: None };
+        let waits = |detail: String| Error::Deferred { id, doing: STEP, detail };
         let mut last = 0;
         let mut since = Instant::now();
         loop {
             let looked = async { memory_size(&mut self.qmp(id).await?).await };
             let found = looked.await.map_err(qmp_error(id, STEP))?;
             if target.is_reached(found) {
-                return deferred.map_or(Ok(()), |deferred| Err(failed(deferred)));
+                return deferred.map_or(Ok(()), |deferred| Err(waits(deferred)));
             }
             if found != last {
                 last = found;
                 since = Instant::now();
             }
             if since.elapsed() > TIMEOUT {
-                return Err(failed(stall_reason(found, target).to_owned()));
+                return Err(waits(stall_reason(found, target).to_owned()));
             }
             tokio::time::sleep(POLL_INTERVAL).await;
         }

@@ -36,7 +36,7 @@ impl QemuDriver {
         let unit = if wanted == 1 { "CPU" } else { "CPUs" };
         let waits = |why: &str, until: &str| {
             let detail = format!("{why}: the VM gets {wanted} {unit} {until}");
-            Error::Step { id, doing: STEP, detail, source: None }
+            Error::Deferred { id, doing: STEP, detail }
         };
         let late = |why: &str| waits(why, "at its next start");
         let headroom = record.devices.as_ref().and_then(|devices| devices.headroom);

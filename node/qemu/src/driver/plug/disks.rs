@@ -2,10 +2,10 @@
 
 use basalt_model::device::DiskLimits;
 use basalt_model::keys::disk::{IO_BUS, IO_CACHE};
-use basalt_runtime::{BoxError, chain};
+use basalt_runtime::BoxError;
 use serde_json::json;
 
-use super::{Failures, Slots};
+use super::{Deferred, Failures, Slots};
 use crate::hardware::{Device, Devices, Drive, Interface, Plugged};
 use crate::qmp::{BlockResize, BlockSetIoThrottle, DeviceAdd, Qmp, QmpError, QomSet};
 
@@ -68,7 +68,7 @@ impl Slots<'_> {
             let Device::Drive(drive) = &mut attached.device else { continue };
             let before = drive.clone();
             let mut failed = |error: QmpError| {
-                failures.entry(now.name.clone()).or_insert_with(|| chain(&error));
+                failures.entry(now.name.clone()).or_insert_with(|| error.into());
             };
             if now.size > drive.size && !drive.readonly {
                 match self.qmp.run(&BlockResize { node_name, size: now.size }).await {
@@ -84,8 +84,8 @@ impl Slots<'_> {
             }
             if now.io != drive.io {
                 // Defer the change, because it would briefly unplug the disk.
-                let waits = || format!("{IO_BUS} and {IO_CACHE} change at its next start");
-                failures.entry(now.name.clone()).or_insert_with(waits);
+                let waits = Deferred(format!("{IO_BUS} and {IO_CACHE} change at its next start"));
+                failures.entry(now.name.clone()).or_insert_with(|| waits.into());
             }
             if *drive != before {
                 self.write()?;

@@ -153,7 +153,7 @@ impl Bed {
             let mut reported = Vec::new();
             for wanted in changes {
                 let failures = slots.change(wanted, &unknown.iter().copied().collect()).await.unwrap();
-                reported = failures.into_iter().map(|(name, why)| format!("device {name}: {why}")).collect();
+                reported = failures.into_iter().map(|(name, why)| format!("device {name}: {}", chain(&*why))).collect();
             }
             if reported.is_empty() { Ok(()) } else { Err(reported.join("; ")) }
         };

@@ -47,7 +47,7 @@ impl Engine {
             (Err(error), _) if error.kind() == io::ErrorKind::FileTooLarge => {
                 let mebibytes = limit.unwrap_or_default() >> 20;
                 let why = format!("it needs more than {mebibytes} MiB, the size.state of the root disk");
-                Err(Error::Unsupported(format!("its memory cannot be saved: {why}")))
+                Err(Error::OverLimit(format!("its memory cannot be saved: {why}")))
             }
             // Report the write error: QEMU's error only says that the socket was closed.
             (Err(error), _) => Err(failed()(error)),

@@ -1,0 +1,78 @@
+//! Finds the causes in a reason that is stored only as text. These phrases are part of the stored format.
+//!
+//! Such reasons come from clusters below level 11, and from failed volumes. While a cluster at level 10 is supported,
+//! the texts of problems must contain these phrases.
+
+use super::{Cause, Problem};
+use crate::MemberName;
+
+pub(super) const SEPARATOR: &str = "; ";
+pub(super) const HINT_START: &str = " (the log of member ";
+pub(super) const HINT_END: &str = " has the details)";
+
+/// The text of [`Cause::Unresponsive`].
+pub const UNRESPONSIVE: &str =
+    "QEMU does not respond, so the VM may be stalled: check the member's storage, or stop it with --force";
+/// The text of [`Cause::NeverArrived`].
+pub const NEVER_ARRIVED: &str = "the expected content never arrived";
+/// The text of [`Cause::TargetRestarted`].
+pub const TARGET_RESTARTED: &str = "this member was restarted, and would have to copy everything again";
+
+/// Returns the problems, and the member whose log has the details.
+pub(super) fn parse(text: &str) -> (Vec<Problem>, Option<MemberName>) {
+    let (text, logged_on) = match split_hint(text) {
+        Some((text, member)) => (text, Some(member)),
+        None => (text, None),
+    };
+    let problems = text.split(SEPARATOR).map(|part| Problem::new(cause(part), part)).collect();
+    (problems, logged_on)
+}
+
+fn split_hint(text: &str) -> Option<(&str, MemberName)> {
+    let (text, member) = text.strip_suffix(HINT_END)?.rsplit_once(HINT_START)?;
+    Some((text, MemberName::new(member).ok()?))
+}
+
+fn cause(text: &str) -> Cause {
+    match text {
+        UNRESPONSIVE => Cause::Unresponsive,
+        TARGET_RESTARTED => Cause::TargetRestarted,
+        _ if text.starts_with("the guest's system has crashed") => Cause::Crashed,
+        _ if text.contains("at its next start") => Cause::Deferred,
+        _ if text.contains(NEVER_ARRIVED) => Cause::NeverArrived,
+        _ => Cause::Other,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use crate::reason::{Cause, Reason};
+
+    #[test]
+    fn the_texts_of_version_0_1_0_have_their_causes() {
+        for (text, cause) in [
+            ("the guest's system has crashed (panic). Its console ended with: a; b", Cause::Crashed),
+            ("this member was restarted, and would have to copy everything again", Cause::TargetRestarted),
+            ("the expected content never arrived", Cause::NeverArrived),
+            ("no space left", Cause::Other),
+        ] {
+            assert_eq!(Reason::from(text).problems()[0].cause, cause, "{text}");
+        }
+    }
+
+    #[test]
+    fn one_failure_among_changes_that_wait_counts() {
+        let waits = "device eth1: it gets this interface at its next start";
+        for (reason, expected) in [
+            (waits.to_owned(), true),
+            (format!("could not change the instance: {waits}; device eth2: it loses this one at its next start"), true),
+            (format!("{waits} (the log of member node1 has the details)"), true),
+            (format!("{waits}; device eth2: this member has no bridge br9"), false),
+            (format!("device eth0: this member has no bridge br9; {waits}"), false),
+            (format!("{waits}; could not apply limits.memory: Invalid argument"), false),
+            ("device eth1: no room for it; until its next start, the machine keeps what it had".to_owned(), false),
+        ] {
+            assert_eq!(Reason::from(reason.as_str()).is_deferred(), expected, "{reason}");
+        }
+    }
+}
