@@ -225,6 +225,24 @@ async fn a_member_that_lags_gets_a_snapshot() {
     until("restarted from its snapshot", || has(&again.cluster, "p0") && has(&again.cluster, "p199")).await;
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn every_member_writes_a_snapshot_when_the_feature_level_rises() {
+    let mut nodes = group(2).await;
+    let has_snapshot = |node: &Node| node.dir.path().join("raft/snapshot").exists();
+    assert!(!nodes.iter().any(has_snapshot));
+    // The leader raises the level once all members have announced it.
+    let level = basalt_model::level::FEATURE_LEVEL;
+    for member in nodes[0].cluster.linearizable().await.unwrap().members.values() {
+        let mut announcement = Box::new(member.announced.clone());
+        announcement.feature_level = level;
+        let announce = MemberCommand::Announce { id: member.id, announcement };
+        nodes[0].cluster.propose(Command::Member(announce)).await.unwrap();
+    }
+    until("both have a snapshot", || nodes.iter().all(has_snapshot)).await;
+    let again = nodes.remove(1).restart().await;
+    assert_eq!(again.cluster.view().feature_level, level);
+}
+
 fn size_of_directory(dir: &std::path::Path) -> u64 {
     std::fs::read_dir(dir).unwrap().map(|item| item.unwrap().metadata().map_or(0, |found| found.len())).sum()
 }

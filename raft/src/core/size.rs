@@ -71,7 +71,7 @@ impl Core {
     fn snapshot_is_due(&self) -> bool {
         let behind = self.snapshots.behind();
         let bytes = || self.log.bytes_after(self.snapshots.saved());
-        behind >= self.limits.entries || behind > 0 && bytes() >= self.limits.bytes
+        behind >= self.limits.entries || behind > 0 && bytes() >= self.limits.bytes || self.snapshots.lacks_level_rise()
     }
 
     /// Purges entries beyond the limit in bytes. The engine itself keeps a fixed number of them, whatever their size.

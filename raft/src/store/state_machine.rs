@@ -29,6 +29,7 @@ struct AppliedState {
     applied: Option<LogId>,
     membership: StoredMembership,
     state: Arc<ClusterState>,
+    level_raised_at: u64,
 }
 
 impl AppliedState {
@@ -62,6 +63,8 @@ pub(crate) struct StateMachine {
     settings: Version,
     /// Whether the batch so far has only changed configurations of instances.
     only_edits: bool,
+    /// Index of the last entry that has raised the feature level since the start of this program, or 0.
+    level_raised_at: u64,
     watchers: Watchers,
 }
 
@@ -90,6 +93,7 @@ impl StateMachine {
             state,
             settings: Version(saved),
             only_edits: false,
+            level_raised_at: 0,
             watchers: Watchers::new(channels),
         };
         state_machine.publish();
@@ -127,7 +131,12 @@ impl StateMachine {
             self.settings = Version(index);
         }
         self.only_edits &= matches!(command, Command::Instance(InstanceCommand::UpdateSpec { .. }));
+        let level = self.state.feature_level;
+        let was_initialised = self.state.initialised();
         let answer = self.state.apply(&command).map(|()| Applied { version: Version(index) });
+        if was_initialised && self.state.feature_level > level {
+            self.level_raised_at = index;
+        }
         if let Some(id) = request.id() {
             self.watchers.channels.proposals.applied(id, index, &answer);
         }
@@ -152,8 +161,12 @@ impl StateMachine {
                 }
             }
         }
-        let latest =
-            AppliedState { applied: self.applied, membership: self.membership.clone(), state: Arc::clone(&state) };
+        let latest = AppliedState {
+            applied: self.applied,
+            membership: self.membership.clone(),
+            state: Arc::clone(&state),
+            level_raised_at: self.level_raised_at,
+        };
         let previous = std::mem::replace(&mut *self.shared.latest.lock(), latest);
         debug_assert!(
             *self.watchers.channels.settings.borrow() != self.settings || same_settings(&previous.state, &state),
@@ -281,6 +294,12 @@ impl Snapshots {
     pub(crate) fn behind(&self) -> u64 {
         let applied = self.latest().applied.as_ref().map_or(0, |id| id.index());
         applied.saturating_sub(self.saved())
+    }
+
+    /// Whether the snapshot on disk lacks a rise of the feature level, so that a restart would replay entries under the
+    /// rules of an earlier level.
+    pub(crate) fn lacks_level_rise(&self) -> bool {
+        self.latest().level_raised_at > self.saved()
     }
 
     /// Writes the snapshot that the engine will ask for next.
