@@ -42,6 +42,15 @@ const MAC: &str = "mac";
 /// Longest interface alias that the kernel accepts, in bytes.
 const ALIAS_MAX: usize = 255;
 
+/// Why the guests of a bridge cannot use it.
+#[derive(Debug)]
+pub struct Blockage {
+    /// The reasons, each with its remedy.
+    pub text: String,
+    /// Whether another program's firewall is among the reasons.
+    pub by_firewall: bool,
+}
+
 /// Handle for the host's network configuration; see the module head.
 #[derive(Debug)]
 pub struct Host {
@@ -256,11 +265,17 @@ impl Host {
     }
 
     /// Returns the bridges whose guests are blocked by other programs' firewalls, or cannot reach guests on other
-    /// hosts, each with the reason and the remedy.
-    pub async fn blocked(&self, bridges: Vec<BridgeSpec>) -> Result<BTreeMap<IfName, String>, ExecError> {
-        let mut found = foreign::find_blocked_bridges(&*self.runner, bridges, self.spans.underlay()).await?;
+    /// hosts.
+    pub async fn blocked(&self, bridges: Vec<BridgeSpec>) -> Result<BTreeMap<IfName, Blockage>, ExecError> {
+        let mut found = BTreeMap::new();
+        for (bridge, text) in foreign::find_blocked_bridges(&*self.runner, bridges, self.spans.underlay()).await? {
+            found.insert(bridge, Blockage { text, by_firewall: true });
+        }
         for (bridge, problem) in self.spans.problems() {
-            found.entry(bridge).and_modify(|other| *other = format!("{other}; {problem}")).or_insert(problem);
+            found
+                .entry(bridge)
+                .and_modify(|other| other.text = format!("{}; {problem}", other.text))
+                .or_insert(Blockage { text: problem, by_firewall: false });
         }
         Ok(found)
     }

@@ -57,7 +57,7 @@ pub use dnsmasq::lease::Lease;
 pub use dnsmasq::reserved::{AddressPool, Reservations};
 pub use dnsmasq::resolvers::Resolvers;
 pub use error::Error;
-pub use host::{Assignment, Confiner, Hairpin, Host, Relay, UnsavedTables};
+pub use host::{Assignment, Blockage, Confiner, Hairpin, Host, Relay, UnsavedTables};
 pub use name::{DnsName, HwAddr, IfName, InvalidName};
 pub use netlink::{Address, Counters, Link, Scope};
 pub use netns::netns_addresses;

@@ -8,12 +8,14 @@ use async_trait::async_trait;
 use basalt_agent::Networks;
 use basalt_backup::targets::BackupTargets;
 use basalt_model::{NetworkName, StateView};
+use basalt_net::Blockage;
 use basalt_port::HostFacts;
 use basalt_port::doctor::{Doctor, NETWORKS_CHECK};
 use basalt_runtime::{HostRunner, chain, fs};
 use basalt_storage::image::reserve;
 use basalt_types::diagnosis::Finding;
 use basalt_types::doctor::{Checkup, ERROR, Link, NOTE, WARNING};
+use basalt_types::manual;
 use tokio::time::timeout;
 
 /// The disk of the state directory is reported if it has less free space than this beyond its reserve.
@@ -39,13 +41,14 @@ impl NodeDoctor {
             let what = "the firewall has too many rules to check now";
             return Some(vec![Finding::new(NOTE, "firewall", what, "see `basalt warning list` for the last result")]);
         };
-        let finding = |(network, why): (NetworkName, String)| {
-            let (check, remedy) = if why.contains("the firewall table") {
-                ("firewall", "change this on the member: see firewall.md")
+        let finding = |(network, blockage): (NetworkName, Blockage)| {
+            let (check, page) = if blockage.by_firewall {
+                ("firewall", manual::path("firewall.md"))
             } else {
-                (NETWORKS_CHECK, "change this on the member: see networks.md")
+                (NETWORKS_CHECK, manual::path("networks.md"))
             };
-            Finding::new(ERROR, check, format!("network {network}: {why}"), remedy)
+            let remedy = format!("change this on the member: see {page}");
+            Finding::new(ERROR, check, format!("network {network}: {}", blockage.text), remedy)
         };
         Some(blocked?.into_iter().map(finding).collect())
     }
@@ -60,8 +63,11 @@ impl NodeDoctor {
         };
         let names: Vec<&str> = silent.iter().filter_map(|id| Some(view.members.get(id)?.name.as_str())).collect();
         let what = format!("test packets through the tunnel to {} get no answer", names.join(", "));
-        let remedy = "allow UDP port 8444 between the members, for packets of the full MTU. If a host has two \
-                      interfaces on their LAN, set net.ipv4.conf.all.arp_ignore=1 on it: see networks.md";
+        let remedy = format!(
+            "allow UDP port 8444 between the members, for packets of the full MTU. If a host has two interfaces on \
+             their LAN, set net.ipv4.conf.all.arp_ignore=1 on it: see {}",
+            manual::path("networks.md")
+        );
         Some(Finding::new(ERROR, NETWORKS_CHECK, what, remedy))
     }
 
@@ -73,7 +79,10 @@ impl NodeDoctor {
             // Warn even if no instance here uses the target, because instances may move here.
             let severity = if view.backup_sources(me, &target.name).is_empty() { WARNING } else { ERROR };
             let what = format!("backups to {} cannot be made here: {}", target.name, chain(&error));
-            let remedy = "copy the file from another member, with mode 0600: see scheduled-backups.md";
+            let remedy = format!(
+                "copy the file from another member, with mode 0600: see {}",
+                manual::path("scheduled-backups.md")
+            );
             found.push(Finding::new(severity, "backups", what, remedy));
         }
         found
@@ -119,7 +128,8 @@ pub(crate) async fn examine_host(state_dir: &Path, facts: HostFacts, is_member: 
         Err(_) => (ERROR, "does not respond"),
     };
     let what = format!("the disk of {} {state}", state_dir.display());
-    let remedy = "check the disk; delete unused images and volumes, or enlarge it: see operate.md";
+    let remedy =
+        format!("check the disk; delete unused images and volumes, or enlarge it: see {}", manual::path("operate.md"));
     checkup.add("state-disk", [Finding::new(severity, "state-disk", what, remedy)]);
     checkup
 }

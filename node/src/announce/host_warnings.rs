@@ -74,7 +74,7 @@ impl HostWarnings {
             let now = Instant::now();
             if now >= next {
                 if let Some(found) = self.networks.blocked().await {
-                    scans.add(found);
+                    scans.add(found.into_iter().map(|(network, blockage)| (network, blockage.text)).collect());
                 }
                 next = now + (now.elapsed() * SCAN_INTERVAL_FACTOR).clamp(MIN_SCAN_INTERVAL, MAX_SCAN_INTERVAL);
             }

@@ -28,6 +28,7 @@ pub fn read(text: &str, names: &Names) -> PacketPath {
         unresolved_neighbour: None,
         hop: None,
         rule: None,
+        is_for_router: false,
     };
     for line in text.lines() {
         if let Some(end) = reader.line(line.trim()) {
@@ -53,6 +54,8 @@ struct Reader<'a> {
     /// The last matching rule of an access list. Newer versions match rules in one table, and apply the verdict in the
     /// next.
     rule: Option<String>,
+    /// Whether the router has answered the packet. From then on the trace follows the reply.
+    is_for_router: bool,
 }
 
 impl Reader<'_> {
@@ -118,6 +121,7 @@ impl Reader<'_> {
             "ls_in_acl_eval" | "ls_out_acl_eval" if line == "reg8[16] = 1;" => self.allow(),
             "lr_in_ip_input" if line.starts_with("ip4.dst <-> ip4.src") || line.starts_with("ip6.dst <-> ip6.src") => {
                 self.add_step("is meant for the router itself");
+                self.is_for_router = true;
             }
             "lr_in_ip_routing" => {
                 if let Some(hop) = value("reg0").or_else(|| value("xxreg0")) {
@@ -167,7 +171,7 @@ impl Reader<'_> {
             ("localnet", None) => Some(End::Left { port: port.to_owned() }),
             (_, Some(neighbour)) => Some(End::Asks { neighbour }),
             // The reply from the router itself arrives.
-            _ if self.steps.iter().any(|step| step.what == "is meant for the router itself") => Some(End::Answered),
+            _ if self.is_for_router => Some(End::Answered),
             _ => Some(End::Delivered { port: port.to_owned() }),
         }
     }

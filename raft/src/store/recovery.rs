@@ -20,7 +20,7 @@ use openraft::EntryPayload;
 
 use super::content::Content;
 use super::replay::{apply_records, erase, segment_numbers};
-use super::segment::{self, HEAD, Kind};
+use super::segment::{self, HEAD, HeadError, Kind};
 use super::writer::{open_segment, segment_path};
 use super::{Log, snapshot};
 use crate::identity::sync_dir;
@@ -157,8 +157,8 @@ impl Scan {
         }
         let (found, damage_found) = match segment::read(bytes, last) {
             Ok(read) => read,
-            Err(segment::NEWER) => return Err(Error::damaged(path, segment::NEWER)),
-            Err(what) => return Ok(Some((0, what.into()))),
+            Err(newer @ HeadError::Newer) => return Err(Error::damaged(path, newer.to_string())),
+            Err(HeadError::Damaged(what)) => return Ok(Some((0, what.into()))),
         };
         if self.next_sequence.is_some_and(|next| next != found.head.first_sequence) {
             return Ok(Some((0, "a segment of the log is cut off before this one".into())));
@@ -264,7 +264,7 @@ fn truncate(dir: &Path, damage: &Damage, vote: Vote, length: u64) -> Result<(), 
 /// Appends a vote to the good part of a segment; returns the new end.
 pub(super) fn append(path: &Path, vote: Vote) -> Result<(File, usize), Error> {
     let bytes = fs::read(path).map_err(Error::io("read", path))?;
-    let (good, _) = segment::read(&bytes, true).map_err(|what| Error::damaged(path, what))?;
+    let (good, _) = segment::read(&bytes, true).map_err(|what| Error::damaged(path, what.to_string()))?;
     let mut payload = Vec::new();
     let mut frame = Vec::new();
     segment::put_record(&mut payload, Kind::Vote, &vote).map_err(Error::io("write", path))?;

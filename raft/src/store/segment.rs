@@ -27,8 +27,15 @@ const TRAILER: [u8; 4] = [0xB5; 4];
 const SEGMENT_MAGIC: &[u8; 8] = b"BASALTLG";
 const FRAME_MAGIC: u32 = 0x4652_4D31;
 const VERSION: u32 = 1;
-/// Reported for an intact segment that this version cannot read.
-pub(crate) const NEWER: &str = "it was written by a newer version";
+
+/// Why the head of a segment cannot be read.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum HeadError {
+    #[error("{0}")]
+    Damaged(&'static str),
+    #[error("it was written by a newer version")]
+    Newer,
+}
 
 /// Kind of a record.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -90,16 +97,16 @@ impl Head {
         head
     }
 
-    fn decode(bytes: &[u8]) -> Result<Self, &'static str> {
-        let head = bytes.get(..HEAD).ok_or("it is too short")?;
+    fn decode(bytes: &[u8]) -> Result<Self, HeadError> {
+        let head = bytes.get(..HEAD).ok_or(HeadError::Damaged("it is too short"))?;
         if &head[..8] != SEGMENT_MAGIC {
-            return Err("it is not a log segment");
+            return Err(HeadError::Damaged("it is not a log segment"));
         }
         if u32_at(head, 36) != crc32fast::hash(&head[..36]) {
-            return Err("its header checksum does not match");
+            return Err(HeadError::Damaged("its header checksum does not match"));
         }
         if u32_at(head, 8) != VERSION {
-            return Err(NEWER);
+            return Err(HeadError::Newer);
         }
         Ok(Head { number: u64_at(head, 12), salt: u64_at(head, 20), first_sequence: u64_at(head, 28) })
     }
@@ -139,7 +146,7 @@ pub(crate) struct Scanned<'a> {
 
 /// Reads a segment. Only the last one may end in a torn frame.
 pub(crate) fn scan<'a>(path: &Path, bytes: &'a [u8], last: bool) -> Result<Scanned<'a>, Error> {
-    match read(bytes, last).map_err(|what| Error::damaged(path, what))? {
+    match read(bytes, last).map_err(|what| Error::damaged(path, what.to_string()))? {
         (found, None) => Ok(found),
         (_, Some(what)) => Err(Error::damaged(path, what)),
     }
@@ -147,7 +154,7 @@ pub(crate) fn scan<'a>(path: &Path, bytes: &'a [u8], last: bool) -> Result<Scann
 
 /// Reads a segment up to its end or to the first damage, which is described. An error means that not even the segment's
 /// head is good.
-pub(crate) fn read(bytes: &[u8], last: bool) -> Result<(Scanned<'_>, Option<String>), &'static str> {
+pub(crate) fn read(bytes: &[u8], last: bool) -> Result<(Scanned<'_>, Option<String>), HeadError> {
     let head = Head::decode(bytes)?;
     let mut found = Scanned { head, payloads: Vec::new(), next_sequence: head.first_sequence, end: HEAD, torn: false };
     loop {

@@ -234,7 +234,11 @@ async fn import(context: &Context, client: &Client, args: Import) -> Result<()> 
     bar.finish_and_clear();
     let fingerprint = match context.follow(client, &started?, "Unpacking").await {
         Ok(ended) => fingerprint_of(&ended)?,
-        Err(error) if args.reuse && error.to_string().contains("already exists") => upload.source.fingerprint()?,
+        // The server refuses an image that it has already.
+        Err(error) if args.reuse => match upload.source.fingerprint() {
+            Ok(fingerprint) if client.image(&fingerprint).await.is_ok() => fingerprint,
+            Ok(_) | Err(_) => return Err(error),
+        },
         Err(error) => return Err(error),
     };
     set_aliases(client, &fingerprint, &args.alias, args.reuse).await?;

@@ -21,8 +21,6 @@ const QUIESCED: &str = "volatile.quiesced";
 const RESOLVED: &str = "resolved";
 /// Type of warnings about instances that have failed.
 const FAILURE: &str = "Instance failure";
-/// Text in a failure warning about a change that is deferred to the next start. Such a warning does not explain a stop.
-const NEXT_START: &str = "at its next start";
 
 #[derive(Debug, Args)]
 pub(crate) struct Info {
@@ -90,7 +88,6 @@ fn is_relevant(warning: &Warning, instance: &Instance) -> bool {
     let is_about = warning.entity_url.split('?').next() == Some(&path) && warning.project == instance.project;
     let may_explain_stop = instance.status_code == state::STOPPED
         && warning.kind == FAILURE
-        && !warning.last_message.contains(NEXT_START)
         && warning.location != instance.location
         && warning.last_seen_at > instance.last_used_at;
     is_about && (warning.status != RESOLVED || may_explain_stop)
@@ -202,8 +199,8 @@ mod tests {
             ..Warning::default()
         };
         assert!(is_relevant(&warning, &moved));
-        let waits = "could not apply limits.cpu: the machine gets 2 CPUs at its next start".to_owned();
-        assert!(!is_relevant(&Warning { last_message: waits, ..warning.clone() }, &moved), "it was stopped");
+        let deferred = "Change waits for a restart".to_owned();
+        assert!(!is_relevant(&Warning { kind: deferred, ..warning.clone() }, &moved), "it was stopped");
         let stayed = Warning { location: "node2".into(), ..warning.clone() };
         assert!(!is_relevant(&stayed, &moved), "it is solved");
         assert!(is_relevant(&Warning { status: "new".into(), ..stayed }, &moved));

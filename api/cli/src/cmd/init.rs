@@ -158,11 +158,9 @@ pub(crate) async fn execute(context: &Context, client: &Client, plan: Plan) -> R
 
 /// Whether this host is part of a cluster.
 pub(crate) async fn is_initialised(client: &Client) -> Result<bool> {
-    match client.list::<Pool>().await {
-        Ok(_) => Ok(true),
-        Err(error) if error.code() == Some(503) && error.to_string().contains("not initialised") => Ok(false),
-        Err(error) => Err(error.into()),
-    }
+    // The certificate is created with the cluster. Clients that the server does not trust get no environment.
+    let environment = client.server().await?.value.environment;
+    Ok(environment.is_none_or(|environment| !environment.certificate.is_empty()))
 }
 
 /// Waits until the cluster responds.
@@ -246,7 +244,8 @@ async fn create_resources(context: &Context, client: &Client, wanted: Resources)
     }
     for certificate in wanted.certificates {
         match client.add_certificate(&certificate).await {
-            Err(error) if error.to_string().contains("already") => {}
+            // It is trusted already.
+            Err(error) if error.code() == Some(409) => {}
             added => added.with_context(|| format!("certificate {}", certificate.name))?,
         }
     }

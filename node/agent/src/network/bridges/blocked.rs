@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use basalt_model::{NetworkName, Version};
-use basalt_net::BridgeSpec;
+use basalt_net::{Blockage, BridgeSpec};
 use futures_util::FutureExt;
 
 use super::Networks;
@@ -11,7 +11,7 @@ use super::Networks;
 impl Networks {
     /// Returns the networks that other firewalls on this host block, each with the reason and the remedy; `None` if that
     /// is unknown at the moment.
-    pub async fn blocked(&self) -> Option<BTreeMap<NetworkName, String>> {
+    pub async fn blocked(&self) -> Option<BTreeMap<NetworkName, Blockage>> {
         // Bridges are known after the first pass.
         self.applied.networks(Version(1)).now_or_never()?;
         let bridges: Vec<BridgeSpec> = self.applied_specs.lock().values().map(|(spec, _)| spec.clone()).collect();
