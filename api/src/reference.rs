@@ -66,9 +66,9 @@ mod tests {
     fn page() -> String {
         let mut page = String::from(
             "# Configuration keys\n\n\
-             Rendered from the registry that validates them (`raft/schema/src/keys`): do not edit this page, run\n\
-             `WRITE_GOLDEN=1 cargo test -p basalt-api --lib reference`. A name that ends in `*` is a family. An empty\n\
-             value is the same as none. *Live* keys reach a running guest at once, others when it starts next.\n\n\
+             <!-- Generated from raft/schema/src/keys: WRITE_GOLDEN=1 cargo test -p basalt-api --lib reference -->\n\n\
+             A name that ends in `*` is a family. An empty value is the same as none. *Live* keys reach a running\n\
+             guest at once, others when it starts next.\n\n\
              If another key of a device changes, a running container gets the changed device at once. It gets a new\n\
              `ipv4.address` or `ipv6.address` with its next DHCP request: restart it to apply the address.\n",
         );
