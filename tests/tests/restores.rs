@@ -324,13 +324,14 @@ fn a_failed_evacuation_lists_what_has_happened_to_each_instance() {
     let from = &bed.nodes[1].name;
     let to = &bed.nodes[0].name;
     run(node, &format!("storage volume create default v --target {from}"));
-    for (name, action) in [("alone", "migrate"), ("bound", "migrate"), ("fixed", "stop")] {
+    for (name, action) in [("alone", "migrate"), ("bound", "migrate"), ("fixed", "stop"), ("paused", "migrate")] {
         run(node, &format!("create {name} --empty --target {from} -c cluster.evacuate={action}"));
     }
     for name in ["bound", "fixed"] {
         run(node, &format!("storage volume attach default v {name} /data"));
     }
-    run(node, "start bound fixed");
+    run(node, "start bound fixed paused");
+    run(node, "pause paused");
     let output = node.basalt_raw(&["cluster", "evacuate", from, "--format", "csv"]).unwrap();
     let table = String::from_utf8(output.stdout).unwrap();
     assert!(!output.status.success() && table.contains("instance fixed"), "{table}");
@@ -338,6 +339,7 @@ fn a_failed_evacuation_lists_what_has_happened_to_each_instance() {
         format!("alone,default,{from},{to},moved,"),
         format!("bound,default,{from},,still running,"),
         format!("fixed,default,{from},,stopped,"),
+        format!("paused,default,{from},,still paused,"),
     ] {
         assert!(table.contains(&row), "{row}: {table}");
     }

@@ -54,6 +54,9 @@ pub struct Plan {
     #[serde(skip_serializing_if = "String::is_empty")]
     pub reason: String,
     pub guest: Guest,
+    /// Whether the guest is paused. Only set in the results of an evacuation or a restore.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub paused: bool,
     /// What keeps it from moving, or its guest from running on.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub obstacles: Vec<String>,

@@ -39,10 +39,12 @@ pub(super) async fn follow(
 
 fn result_text(result: &Plan) -> &'static str {
     match (result.to.is_empty(), result.guest) {
+        (false, Guest::Runs) if result.paused => "moved while paused",
         (false, Guest::Runs) => "moved while running",
         (false, Guest::Restarts) => "moved and restarted",
         (false, Guest::Stops) => "moved and stopped",
         (false, Guest::Down) => "moved",
+        (true, Guest::Runs) if result.paused => "still paused",
         (true, Guest::Runs) => "still running",
         (true, Guest::Restarts) => "started",
         (true, Guest::Stops) => "stopped",

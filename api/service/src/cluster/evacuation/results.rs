@@ -1,6 +1,7 @@
 //! What an evacuation or a restore has done to each instance.
 
 use basalt_model::StateView;
+use basalt_model::instance::Phase;
 use basalt_scheduler::Forecast;
 use basalt_types::migration::{Guest, Plan};
 
@@ -28,6 +29,7 @@ pub(super) fn of(forecast: Vec<Forecast>, before: &StateView, after: &StateView)
             from: render::member(before, Some(from)),
             to: if from == to { String::new() } else { render::member(after, Some(to)) },
             guest,
+            paused: new.phase() == Some(Phase::Frozen),
             obstacles: failed.or(planned).into_iter().collect(),
             ..Plan::default()
         })
