@@ -93,21 +93,17 @@ impl NodeIdentity {
             }
             let ids = serde_json::to_string(&Ids { node_id: self.node_id, cluster_id: self.cluster_id })
                 .expect("numbers and strings can be serialised as JSON");
-            let temporary = dir.join("identity.new");
-            write_private(&temporary, ids.as_bytes())?;
             sync_dir(dir)?;
-            fs::rename(&temporary, dir.join(IDS)).map_err(Error::io("rename", &temporary))?;
-            sync_dir(dir)
+            let path = dir.join(IDS);
+            fs::replace_file(&path, ids.as_bytes(), 0o600).map_err(Error::io("write", &path))
         })
     }
 
     /// Replaces the key and the certificates atomically.
     pub(crate) fn replace(&self, dir: &Path) -> Result<(), Error> {
         let json = serde_json::to_string(self).expect("numbers and strings can be serialised as JSON");
-        let temporary = dir.join("rotated.new");
-        write_private(&temporary, json.as_bytes())?;
-        fs::rename(&temporary, dir.join(ROTATED)).map_err(Error::io("rename", &temporary))?;
-        sync_dir(dir)?;
+        let path = dir.join(ROTATED);
+        fs::replace_file(&path, json.as_bytes(), 0o600).map_err(Error::io("write", &path))?;
         [KEY, CERTIFICATE, CA].into_iter().try_for_each(|name| remove(&dir.join(name)))
     }
 }

@@ -6,7 +6,9 @@
 mod credentials;
 
 use std::collections::BTreeMap;
-use std::io;
+use std::fs::Permissions;
+use std::io::{self, Write};
+use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -174,12 +176,22 @@ impl Conf {
 
     /// Writes the remotes atomically.
     pub(crate) fn save(&self, remotes: &Remotes) -> Result<()> {
+        self.replace_file(REMOTES, &toml::to_string(remotes)?, 0o666)
+    }
+
+    /// Replaces a file in the configuration directory atomically. The umask applies to `mode`.
+    fn replace_file(&self, name: &str, text: &str, mode: u32) -> Result<()> {
         let directory = self.directory()?;
-        std::fs::create_dir_all(directory).with_context(|| format!("cannot create {}", directory.display()))?;
-        let path = directory.join(REMOTES);
-        let new = directory.join(format!("{REMOTES}.new"));
-        std::fs::write(&new, toml::to_string(remotes)?).with_context(|| format!("cannot write {}", new.display()))?;
-        std::fs::rename(&new, &path).with_context(|| format!("cannot write {}", path.display()))
+        let path = directory.join(name);
+        let write = || -> io::Result<()> {
+            std::fs::create_dir_all(directory)?;
+            let mut file = tempfile::Builder::new().permissions(Permissions::from_mode(mode)).tempfile_in(directory)?;
+            file.write_all(text.as_bytes())?;
+            file.as_file().sync_all()?;
+            file.persist(&path)?;
+            Ok(())
+        };
+        write().with_context(|| format!("cannot write {}", path.display()))
     }
 
     /// The client certificate of this user, created on first use.

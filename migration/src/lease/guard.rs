@@ -186,9 +186,7 @@ pub async fn watch(state_dir: &Path, drivers: &Drivers) -> io::Result<()> {
         former.kill()?;
     }
     let me = Process::find(std::process::id()).ok_or_else(|| io::Error::other("/proc does not show this process"))?;
-    let next = record.with_extension("new");
-    let written = fs::write(&next, serde_json::to_vec(&me)?).and_then(|()| fs::rename(&next, &record));
-    if let Err(error) = written {
+    if let Err(error) = fs::replace_file_without_sync(&record, &serde_json::to_vec(&me)?, 0o644) {
         // The guard still works. The next agent cannot kill it, but it exits by itself.
         tracing::error!(%error, "cannot record this process");
     }

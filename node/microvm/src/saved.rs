@@ -8,13 +8,13 @@
 
 use std::collections::BTreeMap;
 use std::fs::File;
-use std::io::{self, Write};
+use std::io;
 use std::os::unix::fs::{FileExt, OpenOptionsExt};
 use std::path::Path;
 use std::sync::{Arc, Weak};
 
 use basalt_model::InstanceId;
-use basalt_runtime::ignore_missing;
+use basalt_runtime::fs::{ignore_missing, replace_file, temporary_path};
 use basalt_vmm::protocol::Processor;
 use parking_lot::Mutex;
 use rustix::fs::{MemfdFlags, SealFlags, SeekFrom, fcntl_add_seals, memfd_create, seek};
@@ -26,7 +26,6 @@ use crate::hardware::Hardware;
 
 const MEMORY: &str = "micro.memory";
 const HEAD: &str = "micro.json";
-const NEXT_HEAD: &str = "micro.next";
 /// Bytes that are copied at a time.
 const BLOCK: usize = 64 << 10;
 
@@ -58,30 +57,23 @@ pub(crate) fn head(directory: &Path) -> io::Result<Option<Head>> {
     }
 }
 
-fn create_new(path: &Path) -> io::Result<File> {
-    File::options().write(true).create_new(true).mode(0o600).open(path)
-}
-
 /// Makes the empty file for the memory, in place of any that was saved before.
 pub(crate) fn begin(directory: &Path) -> io::Result<File> {
     remove(directory)?;
-    create_new(&directory.join(MEMORY))
+    File::options().write(true).create_new(true).mode(0o600).open(directory.join(MEMORY))
 }
 
 /// Marks the saved memory as valid. The memory file must already be synced.
 pub(crate) fn commit(directory: &Path, head: &Head) -> io::Result<()> {
-    let mut file = create_new(&directory.join(NEXT_HEAD))?;
-    file.write_all(&serde_json::to_vec(head)?)?;
-    file.sync_all()?;
-    std::fs::rename(directory.join(NEXT_HEAD), directory.join(HEAD))?;
-    File::open(directory)?.sync_all()
+    replace_file(&directory.join(HEAD), &serde_json::to_vec(head)?, 0o600)
 }
 
 /// Deletes saved memory, and parts of it.
 pub(crate) fn remove(directory: &Path) -> io::Result<()> {
     // Sync the removal: the memory must not reappear after a power failure, as the disk has changed by then.
     ignore_missing(std::fs::remove_file(directory.join(HEAD)).and_then(|()| File::open(directory)?.sync_all()))?;
-    [NEXT_HEAD, MEMORY].into_iter().try_for_each(|name| ignore_missing(std::fs::remove_file(directory.join(name))))
+    ignore_missing(std::fs::remove_file(temporary_path(&directory.join(HEAD))))?;
+    ignore_missing(std::fs::remove_file(directory.join(MEMORY)))
 }
 
 pub(crate) fn open(directory: &Path) -> io::Result<File> {

@@ -101,7 +101,7 @@ impl Firmware {
             if !new && let Some(own) = crate::uefi_variables::adopted(state, &variables, self.secure)? {
                 variables = own;
             }
-            basalt_runtime::replace_file(&path, &variables)?;
+            basalt_runtime::replace_file(&path, &variables, 0o644)?;
         }
         Ok(path)
     }

@@ -4,7 +4,10 @@
 
 use std::fs::{DirEntry, File, Metadata, Permissions};
 use std::io::{self, Write};
+use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
+
+use tempfile::{NamedTempFile, TempPath};
 
 use crate::block_in_place;
 
@@ -16,16 +19,39 @@ pub fn ignore_missing(result: io::Result<()>) -> io::Result<()> {
     }
 }
 
-/// Replaces a file durably. After a power failure, it has either the old or the new content.
-pub fn replace_file(path: &Path, content: &[u8]) -> io::Result<()> {
+/// Replaces a file atomically and durably: after a power failure, it has either the old or the new content. The umask
+/// applies to `mode`. Writers of the same file must take turns, as they share its [`temporary_path`].
+pub fn replace_file(path: &Path, content: &[u8], mode: u32) -> io::Result<()> {
     block_in_place(|| {
-        let next = path.with_extension("next");
-        let mut file = File::create(&next)?;
-        file.write_all(content)?;
-        file.sync_all()?;
-        std::fs::rename(&next, path)?;
+        let temporary = write_temporary(path, content, mode)?;
+        temporary.as_file().sync_all()?;
+        temporary.persist(path)?;
         File::open(path.parent().unwrap_or(path))?.sync_all()
     })
+}
+
+/// Like [`replace_file`], for a file that need not survive a power failure.
+pub fn replace_file_without_sync(path: &Path, content: &[u8], mode: u32) -> io::Result<()> {
+    block_in_place(|| {
+        write_temporary(path, content, mode)?.persist(path)?;
+        Ok(())
+    })
+}
+
+/// Returns where the new content of a file is written first. The name is fixed, so that the next replacement removes
+/// what a crash has left.
+pub fn temporary_path(path: &Path) -> PathBuf {
+    path.with_extension("next")
+}
+
+fn write_temporary(path: &Path, content: &[u8], mode: u32) -> io::Result<NamedTempFile> {
+    let temporary = temporary_path(path);
+    // An existing file is never opened: in an imported volume, it could be a symbolic link.
+    ignore_missing(std::fs::remove_file(&temporary))?;
+    let file = File::options().write(true).create_new(true).mode(mode).open(&temporary)?;
+    let mut file = NamedTempFile::from_parts(file, TempPath::try_from_path(temporary)?);
+    file.as_file_mut().write_all(content)?;
+    Ok(file)
 }
 
 /// Reads a text file that a person may have written; see [`decode_text`].
@@ -152,7 +178,35 @@ pub fn is_file(path: impl AsRef<Path>) -> bool {
 
 #[cfg(test)]
 mod tests {
+    use std::os::unix::fs::{MetadataExt, symlink};
+
     use super::*;
+
+    #[test]
+    fn a_leftover_temporary_file_is_removed_and_not_followed() {
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join("record.json");
+        let other = directory.path().join("other");
+        write(&other, "other").unwrap();
+        for replace in [replace_file, replace_file_without_sync] {
+            write(&path, "old").unwrap();
+            symlink(&other, temporary_path(&path)).unwrap();
+            replace(&path, b"new", 0o600).unwrap();
+            assert_eq!(read_to_string(&path).unwrap(), "new");
+            assert_eq!(metadata(&path).unwrap().mode() & 0o777, 0o600);
+            assert_eq!(read_to_string(&other).unwrap(), "other");
+            assert_eq!(read_dir(directory.path()).unwrap().count(), 2);
+        }
+    }
+
+    #[test]
+    fn a_failed_replacement_leaves_no_temporary_file() {
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join("record.json");
+        create_dir(&path).unwrap();
+        assert_eq!(replace_file(&path, b"new", 0o600).unwrap_err().kind(), io::ErrorKind::IsADirectory);
+        assert!(!exists(temporary_path(&path)));
+    }
 
     #[test]
     fn text_is_decoded_or_refused() {

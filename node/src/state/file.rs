@@ -6,7 +6,7 @@
 
 use std::fs::{self, File};
 use std::io::{Read, Write};
-use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
+use std::os::unix::fs::DirBuilderExt;
 use std::path::Path;
 
 use anyhow::{Context, ensure};
@@ -36,13 +36,11 @@ impl Backup {
         let bytes = seal(&rmp_serde::to_vec_named(self)?);
         let directory = path.parent().filter(|directory| !directory.as_os_str().is_empty()).unwrap_or(Path::new("."));
         fs::DirBuilder::new().recursive(true).mode(0o700).create(directory)?;
-        let temporary = directory.join(format!(".basalt-state-{}", uuid::Uuid::new_v4().simple()));
-        let mut file = File::options().write(true).create_new(true).mode(0o600).open(&temporary)?;
-        let written = file.write_all(&bytes).and_then(|()| file.sync_all()).and_then(|()| fs::rename(&temporary, path));
-        if written.is_err() {
-            let _ = fs::remove_file(&temporary);
-        }
-        written?;
+        // A random name, with mode 0600: the directory is the user's, and may have files of any other name.
+        let mut temporary = tempfile::NamedTempFile::with_prefix_in(".basalt-state-", directory)?;
+        temporary.write_all(&bytes)?;
+        temporary.as_file().sync_all()?;
+        temporary.persist(path)?;
         Ok(File::open(directory)?.sync_all()?)
     }
 

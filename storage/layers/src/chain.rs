@@ -1,7 +1,7 @@
 //! The list of a disk's layers. All functions in this module do blocking I/O.
 
 use std::fs::File;
-use std::io::{self, Write};
+use std::io;
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 
@@ -12,7 +12,6 @@ use uuid::Uuid;
 
 /// Name of the file that lists the layers, in the same directory as the layer files.
 pub(crate) const LIST: &str = "list.json";
-const NEW_LIST: &str = "list.json.new";
 /// QEMU locks this byte of a file that it may write to.
 const WRITE_LOCK: u64 = 101;
 
@@ -89,14 +88,9 @@ impl Chain {
 
     /// Replaces the list atomically, and syncs it together with the directory entries of new layers.
     pub fn write(&self) -> io::Result<()> {
-        let new = self.directory.join(NEW_LIST);
-        let directory = File::open(&self.directory)?;
-        let mut file = File::create(&new)?;
-        file.write_all(&serde_json::to_vec(&self.layers())?)?;
-        file.sync_data()?;
-        directory.sync_all()?;
-        fs::rename(new, self.directory.join(LIST))?;
-        directory.sync_all()
+        // The new layers must be on the disk before a list that names them.
+        File::open(&self.directory)?.sync_all()?;
+        fs::replace_file(&self.directory.join(LIST), &serde_json::to_vec(&self.layers())?, 0o644)
     }
 
     /// All layers, lowest first.

@@ -176,7 +176,7 @@ impl PoolStorage {
         let directories = ["by-id", "by-path"].into_iter().filter_map(|kind| fs::read_dir(links.join(kind)).ok());
         let mut all = directories.flatten().flatten().map(|entry| entry.path());
         match all.find(|link| fs::canonicalize(link).is_ok_and(|target| target == device)) {
-            Some(link) => basalt_runtime::replace_file(&self.stable_link_file(), names::text(&link).as_bytes()),
+            Some(link) => basalt_runtime::replace_file(&self.stable_link_file(), names::text(&link).as_bytes(), 0o644),
             None => Ok(()),
         }
     }

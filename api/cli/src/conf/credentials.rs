@@ -1,7 +1,7 @@
 //! `credentials.toml`: the token or the login of each remote that has one. Only its owner can read it.
 
 use std::collections::BTreeMap;
-use std::io::{self, Write};
+use std::io;
 
 use anyhow::{Context as _, Result, anyhow};
 use basalt_client::Credential;
@@ -33,17 +33,6 @@ impl Conf {
             return Ok(());
         }
         all.extend(credential.map(|credential| (remote.to_owned(), credential)));
-        let directory = self.directory()?;
-        let text = toml::to_string(&all)?;
-        let write = || -> io::Result<()> {
-            std::fs::create_dir_all(directory)?;
-            // A temporary file has mode 0600 from the start.
-            let mut file = tempfile::NamedTempFile::new_in(directory)?;
-            file.write_all(text.as_bytes())?;
-            file.as_file().sync_all()?;
-            file.persist(directory.join(FILE))?;
-            Ok(())
-        };
-        write().with_context(|| format!("cannot write {}", directory.join(FILE).display()))
+        self.replace_file(FILE, &toml::to_string(&all)?, 0o600)
     }
 }

@@ -53,7 +53,7 @@ impl HostBoot {
     }
 
     fn write(&self, found: &BootRecord) -> io::Result<()> {
-        basalt_runtime::replace_file(&self.file, &serde_json::to_vec(found)?)
+        basalt_runtime::replace_file(&self.file, &serde_json::to_vec(found)?, 0o644)
     }
 }
 

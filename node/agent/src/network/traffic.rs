@@ -86,7 +86,7 @@ impl Counts {
     }
 
     fn save(&self, file: &Path) -> io::Result<()> {
-        basalt_runtime::replace_file(file, &serde_json::to_vec(self)?)
+        basalt_runtime::replace_file(file, &serde_json::to_vec(self)?, 0o644)
     }
 }
 

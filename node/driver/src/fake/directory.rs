@@ -35,9 +35,3 @@ pub(super) fn load(directory: &Path, id: InstanceId) -> io::Result<Slot> {
         Err(error) => Err(error),
     }
 }
-
-pub(super) fn replace(path: &Path, bytes: &[u8]) -> io::Result<()> {
-    let next = path.with_extension("next");
-    std::fs::write(&next, bytes)?;
-    std::fs::rename(&next, path)
-}

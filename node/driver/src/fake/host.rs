@@ -16,11 +16,12 @@ use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
 use basalt_model::InstanceId;
+use basalt_runtime::fs::replace_file_without_sync;
 use nix::fcntl::{Flock, FlockArg};
 use parking_lot::Mutex;
 use tokio::sync::{mpsc, watch};
 
-use super::directory::{directory_error, load, open_wake, replace, slot_path};
+use super::directory::{directory_error, load, open_wake, slot_path};
 use super::slot::{Failure, Guest, Op, Slot};
 use crate::{Error, Event, GuestStatus, State};
 
@@ -118,7 +119,9 @@ impl FakeHost {
         }
         let next = self.boot()? + 1;
         self.memory.lock().boot = next;
-        self.with_directory("boot", |directory| replace(&directory.join("boot"), next.to_string().as_bytes()))?;
+        self.with_directory("boot", |directory| {
+            replace_file_without_sync(&directory.join("boot"), next.to_string().as_bytes(), 0o644)
+        })?;
         Ok(())
     }
 
@@ -289,7 +292,7 @@ impl FakeHost {
             let before = slot.clone();
             let value = edit(&mut slot);
             if slot != before {
-                replace(&slot_path(directory, id), &serde_json::to_vec(&slot)?)?;
+                replace_file_without_sync(&slot_path(directory, id), &serde_json::to_vec(&slot)?, 0o644)?;
             }
             Ok(value)
         };

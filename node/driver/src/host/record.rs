@@ -12,7 +12,7 @@
 //! everything else here.
 
 use std::io;
-use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
+use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
 use basalt_model::{Epoch, Generation, InstanceId, Timestamp};
@@ -93,7 +93,7 @@ impl Directory {
     }
 
     pub fn write_stamp(&self, stamp: &Stamp) -> io::Result<()> {
-        replace_file(&self.file("runtime.json"), &serde_json::to_vec_pretty(stamp)?)
+        replace_file(&self.file("runtime.json"), &serde_json::to_vec_pretty(stamp)?, 0o644)
     }
 
     /// `None` if the file was lost or truncated by a host crash: running processes must then be searched for.
@@ -153,9 +153,9 @@ impl Directory {
         match fs::read(&path) {
             // Release 0.1.0 has left these files readable for all.
             Ok(old) if old == text.as_bytes() && fs::metadata(&path)?.mode() & 0o077 == 0 => Ok(()),
-            Ok(_) => replace_without_sync(&path, text.as_bytes()),
-            Err(error) if error.kind() == io::ErrorKind::NotFound => replace_without_sync(&path, text.as_bytes()),
-            Err(error) => Err(error),
+            Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
+            // Mode 0600: every user can traverse the directory, and a container's config includes its environment.
+            Ok(_) | Err(_) => fs::replace_file_without_sync(&path, text.as_bytes(), 0o600),
         }
     }
 
@@ -189,16 +189,6 @@ fn read<T: DeserializeOwned>(path: &Path) -> io::Result<Option<T>> {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
         Err(error) => Err(error),
     }
-}
-
-fn replace_without_sync(path: &Path, bytes: &[u8]) -> io::Result<()> {
-    block_in_place(|| {
-        let next = path.with_extension("next");
-        // Mode 0600: every user can traverse the directory, and a container's config includes its environment.
-        let mut file = std::fs::File::options().write(true).create(true).truncate(true).mode(0o600).open(&next)?;
-        io::Write::write_all(&mut file, bytes)?;
-        std::fs::rename(&next, path)
-    })
 }
 
 #[cfg(test)]

@@ -83,7 +83,7 @@ impl Recorded {
         if fs::read(&path).is_ok_and(|found| found == text) {
             return Ok(());
         }
-        basalt_runtime::replace_file(&path, &text)
+        basalt_runtime::replace_file(&path, &text, 0o644)
     }
 }
 
