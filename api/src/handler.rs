@@ -25,6 +25,7 @@ use crate::body::parse_json;
 use crate::call::HttpCall;
 use crate::error::Error;
 use crate::reply::{self, Reply};
+use crate::volume_path::VolumePath;
 
 /// The parts of a request from which the arguments of a handler are parsed.
 pub(crate) struct Input {
@@ -52,10 +53,18 @@ impl Argument for String {
 
 impl Argument for Place {
     fn parse(input: &mut Input) -> Result<Self, Error> {
-        let named = |wanted| input.path.iter().find(|(name, _)| name == wanted).map(|(_, value)| value.clone());
-        let [name, kind, volume, snapshot, backup] =
-            ["name", "kind", "volume", "snapshot", "backup"].map(|name| named(name).unwrap_or_default());
-        Ok(Place { name, kind, volume, snapshot, backup })
+        let mut next = || input.path.pop_front().map(|(_, value)| value).unwrap_or_default();
+        Ok(Place { name: next(), kind: next(), volume: next() })
+    }
+}
+
+impl Argument for VolumePath {
+    fn parse(input: &mut Input) -> Result<Self, Error> {
+        if input.path.iter().any(|(name, _)| name == "volume") {
+            Place::parse(input).map(VolumePath::Pool)
+        } else {
+            String::parse(input).map(VolumePath::Instance)
+        }
     }
 }
 
@@ -172,7 +181,7 @@ impl Erased {
         let Path(path) = path.map_err(|e| Error::invalid("path", e.body_text()))?;
         let body = if self.reads_body { request.body().await? } else { Bytes::new() };
         match (self.run)(Input { call, path, body })?.await {
-            Err(Error::Elsewhere(node)) => api.forwarder.send(&who, node, request.take()?).await,
+            Err(Error::Elsewhere(node)) => api.forward(&who, node, request.take()?).await,
             reply => reply,
         }
     }

@@ -11,7 +11,7 @@
 //!
 //! **Invariants.** Nothing here proposes a command. Only `error` maps errors to status codes, only `dialect` handles the
 //! differences between LXD and Incus, and only the route table decides who may do what. Lists are served from the local
-//! replica. Any member accepts any request: one that belongs to another member is forwarded through [`peers::Peers`], never
+//! replica. Any member accepts any request: one that belongs to another member is forwarded through the port `Peers`, never
 //! redirected. A client that changes something finds the change on the same member right after the response, whichever
 //! member made it.
 //!
@@ -36,7 +36,6 @@ mod merge;
 mod metrics;
 #[cfg(test)]
 mod openapi;
-pub mod peers;
 mod reference;
 mod relay;
 mod reply;
@@ -48,6 +47,7 @@ pub mod serve;
 mod stream;
 pub mod ui;
 mod uninitialized;
+mod volume_path;
 
 pub use api::Api;
 pub use auth::Origin;

@@ -7,6 +7,7 @@ mod backup_target;
 mod certificate;
 pub(crate) mod cluster;
 mod doctor;
+mod files;
 mod history;
 pub(crate) mod image;
 pub(crate) mod instance;

@@ -15,10 +15,9 @@ mod size;
 use basalt_model::backup::{Backup, Options};
 use basalt_model::command::BackupCommand;
 use basalt_model::image::Compression;
-use basalt_model::instance::Instance;
-use basalt_model::pool::{Pool, PoolKind};
-use basalt_model::volume::{CustomVolume, Record, Volume};
-use basalt_model::{BackupName, Command, ProjectName, SnapshotId, StateView, Timestamp, VolumeId, keys, restriction};
+use basalt_model::pool::Pool;
+use basalt_model::volume::{Record, Volume};
+use basalt_model::{BackupName, Command, SnapshotId, StateView, Timestamp, VolumeId, keys, restriction};
 use basalt_port::backups::{Export, Pieces};
 use basalt_port::clock;
 use basalt_types::backup as wire;
@@ -29,9 +28,10 @@ use serde_json::Map;
 
 use crate::call::Call;
 use crate::error::{Error, refuse};
+use crate::event::LifecycleEvent;
 use crate::operation::New;
 use crate::outcome::{self, Outcome, Shown};
-use crate::{host_access, instance_resource, render, saved_disks, volume_resource, wait};
+use crate::{host_access, render, saved_disks, volume_resource, wait};
 
 /// Number of generated names to try if other requests take them first.
 const NAME_TRIES: usize = 20;
@@ -45,91 +45,29 @@ const MAX_LISTED_CHARS: usize = 300;
 /// Metadata key in which clients look for progress.
 const PROGRESS: &str = "create_backup_progress";
 
-/// The instance or volume that a backup belongs to.
-#[derive(Debug, Clone)]
-pub enum Owner {
-    Instance(Box<Instance>),
-    /// A custom storage volume.
-    Volume(Box<CustomVolume>),
+fn pool(volume: Volume<'_>) -> Result<&Pool, Error> {
+    volume.pool().ok_or_else(|| Error::NotFound("Storage pool".into()))
 }
 
-impl Owner {
-    pub fn id(&self) -> VolumeId {
-        match self {
-            Owner::Instance(instance) => instance.id.into(),
-            Owner::Volume(volume) => volume.id,
-        }
-    }
+fn operation(call: &Call, description: &'static str, volume: Volume<'_>, name: &BackupName) -> New {
+    let mut new = volume_resource::operation(call, description, volume);
+    // Clients take the name of the new backup from here.
+    new.resources.push(("backups", format!("/1.0/backups/{name}")));
+    new
+}
 
-    pub fn project(&self) -> &ProjectName {
-        match self {
-            Owner::Instance(instance) => &instance.project,
-            Owner::Volume(volume) => &volume.project,
-        }
-    }
-
-    /// Returns its URL, without `?project=`.
-    fn url(&self) -> String {
-        match self {
-            Owner::Instance(instance) => format!("/1.0/instances/{}", instance.name),
-            Owner::Volume(volume) => volume_resource::url(volume),
-        }
-    }
-
-    fn volume<'a>(&'a self, view: &'a StateView) -> Volume<'a> {
-        match self {
-            Owner::Instance(instance) => Volume::root(view, instance),
-            Owner::Volume(volume) => Volume::custom(view, volume),
-        }
-    }
-
-    fn pool(&self, view: &StateView) -> Result<Pool, Error> {
-        self.volume(view).pool().cloned().ok_or_else(|| Error::NotFound("Storage pool".into()))
-    }
-
-    /// Whether no guest writes to the volume, nor is about to.
-    fn stands_still(&self, view: &StateView) -> bool {
-        self.volume(view).users().iter().all(|user| !user.may_run())
-    }
-
-    /// Returns the parameters of an operation. It belongs to the project of the request, whose events the client
-    /// follows.
-    fn operation(&self, call: &Call, description: &'static str, name: &BackupName) -> New {
-        let resources = match self {
-            Owner::Instance(instance) => instance_resource::instance_resources(&instance.name),
-            Owner::Volume(_) => vec![("storage_volumes", self.url())],
-        };
-        New {
-            description,
-            project: call.project().ok(),
-            // Clients take the name of the new backup from here.
-            resources: resources.into_iter().chain([("backups", format!("/1.0/backups/{name}"))]).collect(),
-            ..New::default()
-        }
-    }
-
-    fn publish_event(&self, call: &Call, what: &str, name: &BackupName) {
-        let kind = match self {
-            Owner::Instance(_) => "instance",
-            Owner::Volume(_) => "storage-volume",
-        };
-        let url = format!("{}/backups/{name}", self.url());
-        call.publish_event(&format!("{kind}-backup-{what}"), url, Some(self.project()));
-    }
+fn event(call: &Call, volume: Volume<'_>, action: &str, name: &BackupName) -> LifecycleEvent {
+    volume_resource::event(call, volume, action, format!("{}/backups/{name}", volume.path()))
 }
 
 /// Returns the index that describes a backup's instance or volume for a restore; `None` if that was deleted.
 pub fn describe(view: &StateView, backup: &Backup) -> Option<Index> {
-    let owner = match view.volume(backup.volume)?.record {
-        Record::Root(instance) => Owner::Instance(Box::new(instance.clone())),
-        Record::Custom(volume) => Owner::Volume(Box::new(volume.clone())),
-    };
-    let pool = owner.pool(view).ok()?;
-    let mut index = index::of(view, &owner, backup, &pool).0;
+    let volume = view.volume(backup.volume)?;
+    let mut index = index::of(view, volume, backup, volume.pool()?).0;
     index.volumes = attached_volumes(view, backup.volume, backup.id)?;
-    index.project_created_at = view.projects.get(owner.project()).map(|project| clock::text(project.created_at));
+    index.project_created_at = view.projects.get(volume.project()).map(|project| clock::text(project.created_at));
     // The location distinguishes volumes of the same name, even after they are deleted.
-    if let (Owner::Volume(found), Some(described)) = (&owner, &mut index.config.volume)
+    if let (Record::Custom(found), Some(described)) = (volume.record, &mut index.config.volume)
         && let Some(member) = view.members.get(&found.owner)
     {
         described.location = member.name.to_string();
@@ -137,31 +75,31 @@ pub fn describe(view: &StateView, backup: &Backup) -> Option<Index> {
     Some(index)
 }
 
-fn find(view: &StateView, owner: &Owner, name: &str) -> Result<Backup, Error> {
-    let mut ready = view.backups_of(owner.id()).filter(|backup| backup.is_ready() && !view.is_scheduled(backup));
+fn find(view: &StateView, volume: VolumeId, name: &str) -> Result<Backup, Error> {
+    let mut ready = view.backups_of(volume).filter(|backup| backup.is_ready() && !view.is_scheduled(backup));
     let found = ready.find(|backup| backup.name.as_str() == name);
     found.cloned().ok_or_else(|| Error::NotFound(format!("Backup {name:?}")))
 }
 
-pub fn get(call: &Call, owner: &Owner, name: &str) -> Shown<wire::Backup> {
-    outcome::shown(render::backup(&find(&call.view, owner, name)?))
+pub fn get(call: &Call, volume: Volume<'_>, name: &str) -> Shown<wire::Backup> {
+    outcome::shown(render::backup(&find(&call.view, volume.id, name)?))
 }
 
-pub async fn create(call: Call, owner: Owner, body: wire::Post) -> Outcome {
-    let project = call.view.projects.get(owner.project());
+pub async fn create(call: &Call, volume: Volume<'_>, body: wire::Post) -> Outcome {
+    let project = call.view.projects.get(volume.project());
     let key = &keys::project::RESTRICTED_BACKUPS;
     if project.is_some_and(|project| restriction::blocks(project, key)) {
-        let project = owner.project().as_str();
+        let project = volume.project().as_str();
         return Err(Error::restricted(key.name(), &format!("project {project:?} does not allow backups")));
     }
-    refuse(wait::lost_owner(&call.view, owner.id()))?;
-    let pool = owner.pool(&call.view)?.kind;
+    refuse(wait::lost_owner(&call.view, volume.id))?;
+    let pool = pool(volume)?.kind;
     let mut left_out = Vec::new();
     if body.with_volumes && body.without_volumes {
         return Err(Error::invalid("without_volumes", "cannot be combined with with_volumes"));
     }
     let mut with_volumes = body.with_volumes;
-    if let Owner::Instance(instance) = &owner {
+    if let Some(instance) = volume.instance() {
         with_volumes |= !body.without_volumes && !call.view.saved_volumes(instance).is_empty();
         if with_volumes {
             saved_disks::check_allowed(&call.view, instance, &keys::project::RESTRICTED_BACKUPS)?;
@@ -169,50 +107,50 @@ pub async fn create(call: Call, owner: Owner, body: wire::Post) -> Outcome {
         // Volumes that the client has excluded explicitly need no warning.
         left_out = omission_warnings(saved_disks::left_out(&call.view, instance, true));
     }
+    let is_written = volume.users().iter().any(|user| user.may_run());
     let options = Options {
         with_volumes,
         alone: body.instance_only || body.container_only || body.volume_only,
-        optimized: body.optimized_storage && supports_optimized_format(&owner, pool),
+        // LXD and Incus store custom volumes as directories, and cannot read an optimized stream of one.
+        optimized: body.optimized_storage && volume.instance().is_some() && pool.has_common_streams(),
         // Clients that give no name download the file at once.
-        in_place: body.name.is_empty() && !with_volumes && !pool.copies_at_once() && owner.stands_still(&call.view),
-        compression: compression(&call, &owner, &body.compression_algorithm)?,
+        in_place: body.name.is_empty() && !with_volumes && !pool.copies_at_once() && !is_written,
+        compression: compression(call, volume, &body.compression_algorithm)?,
     };
-    left_out.extend(saved_memory_warning(&call.view, &owner, options.alone));
+    left_out.extend(saved_memory_warning(volume, options.alone));
     let expires_at = clock::parse(body.expires_at.as_deref().unwrap_or_default());
     let expires_at = expires_at.map_err(|why| Error::invalid("expires_at", why))?;
     let id = SnapshotId(uuid::Uuid::now_v7());
     let at = clock::now();
-    let wanted = |name| {
-        let volume = owner.id();
-        Command::Backup(BackupCommand::Create { volume, id, name, options, at, expires_at })
-    };
+    let volume_id = volume.id;
+    let wanted = |name| Command::Backup(BackupCommand::Create { volume: volume_id, id, name, options, at, expires_at });
     let name = if body.name.is_empty() {
-        propose_with_generated_name(&call, &owner, wanted).await?
+        propose_with_generated_name(call, volume_id, wanted).await?
     } else {
         let name = BackupName::new(body.name).map_err(|why| Error::invalid("name", why))?;
         call.propose(wanted(name.clone())).await?;
         name
     };
-    let new = owner.operation(&call, "Backing up", &name);
-    let operation = call.start(new, |call, handle| async move {
+    let created = event(call, volume, "backup-created", &name);
+    let started = call.start(operation(call, "Backing up", volume, &name), |call, handle| async move {
         handle.progress(PROGRESS, "Taking a snapshot");
-        wait::backup::made(&call.tasks, owner.id(), id).await?;
-        owner.publish_event(&call, "created", &name);
+        wait::backup::made(&call.tasks, volume_id, id).await?;
+        call.tasks.events.lifecycle(created);
         if options.with_volumes {
-            let volumes = attached_volumes(&call.latest(), owner.id(), id).ok_or_else(volume_deleted_error)?;
+            let volumes = attached_volumes(&call.latest(), volume_id, id).ok_or_else(volume_deleted_error)?;
             handle.metadata("volumes", serde_json::json!(volumes));
         }
         Ok(Map::new())
     });
     let warning = (body.optimized_storage && !options.optimized)
         .then(|| "the file is not optimized: only instances in Btrfs pools have an optimized format".to_owned());
-    outcome::warned(operation, warning.into_iter().chain(left_out))
+    outcome::warned(started, warning.into_iter().chain(left_out))
 }
 
 /// Returns a warning if the instance or one of the snapshots in its backup has saved memory.
-fn saved_memory_warning(view: &StateView, owner: &Owner, alone: bool) -> Option<String> {
-    let Owner::Instance(instance) = owner else { return None };
-    let snapshots = view.snapshots_of(instance.id).filter(|snapshot| !alone && snapshot.is_ready());
+fn saved_memory_warning(volume: Volume<'_>, alone: bool) -> Option<String> {
+    let instance = volume.instance()?;
+    let snapshots = volume.state.snapshots_of(instance.id).filter(|snapshot| !alone && snapshot.is_ready());
     let mut specs = snapshots.map(|snapshot| &snapshot.spec).chain([&instance.spec]);
     let why = "saved memory is not included: after an import, the VM and its snapshots boot from their disks";
     specs.any(|spec| spec.saved_memory().is_some()).then(|| why.to_owned())
@@ -235,15 +173,9 @@ fn volume_deleted_error() -> Error {
     Error::Refused("one of its volumes was deleted meanwhile".into())
 }
 
-/// Whether the backup can use an optimized stream that LXD and Incus can read. Custom volumes cannot, because those
-/// programs store them as directories.
-fn supports_optimized_format(owner: &Owner, pool: PoolKind) -> bool {
-    matches!(owner, Owner::Instance(_)) && pool.has_common_streams()
-}
-
 /// Returns the compression in the request, or else that of the project, or else that of the cluster.
-fn compression(call: &Call, owner: &Owner, given: &str) -> Result<Compression, Error> {
-    let project = call.view.projects.get(owner.project());
+fn compression(call: &Call, volume: Volume<'_>, given: &str) -> Result<Compression, Error> {
+    let project = call.view.projects.get(volume.project());
     let of_project = project.and_then(|project| keys::project::BACKUPS_COMPRESSION_ALGORITHM.of(&project.config));
     let usual = || of_project.unwrap_or_else(|| keys::cluster::BACKUPS_COMPRESSION_ALGORITHM.of(&call.view.config));
     let chosen = if given.is_empty() { usual() } else { given };
@@ -253,13 +185,13 @@ fn compression(call: &Call, owner: &Owner, given: &str) -> Result<Compression, E
 /// Proposes the backup under the next free name.
 async fn propose_with_generated_name(
     call: &Call,
-    owner: &Owner,
+    volume: VolumeId,
     wanted: impl Fn(BackupName) -> Command,
 ) -> Result<BackupName, Error> {
     for _ in 0..NAME_TRIES {
         let view = call.tasks.cluster.linearizable().await?;
         let number = |backup: &Backup| backup.name.as_str().strip_prefix("backup")?.parse::<u32>().ok();
-        let last = view.backups_of(owner.id()).filter_map(number).max();
+        let last = view.backups_of(volume).filter_map(number).max();
         let name = BackupName::new(format!("backup{}", last.map_or(0, |last| u64::from(last) + 1)));
         let name = name.map_err(|why| Error::invalid("name", why))?;
         match call.propose(wanted(name.clone())).await {
@@ -271,24 +203,24 @@ async fn propose_with_generated_name(
     Err(Error::Unavailable("all generated backup names were already taken: specify a name".into()))
 }
 
-pub async fn rename(call: Call, owner: Owner, name: &str, body: wire::Rename) -> Outcome {
-    let found = find(&call.view, &owner, name)?;
+pub async fn rename(call: &Call, volume: Volume<'_>, name: &str, body: wire::Rename) -> Outcome {
+    let found = find(&call.view, volume.id, name)?;
     let to = BackupName::new(body.name).map_err(|why| Error::invalid("name", why))?;
     let rename = BackupCommand::Rename { volume: found.volume, id: found.id, name: to.clone() };
     call.propose(Command::Backup(rename)).await?;
-    owner.publish_event(&call, "renamed", &to);
-    let new = owner.operation(&call, "Renaming backup", &to);
-    call.finished(new)
+    call.tasks.events.lifecycle(event(call, volume, "backup-renamed", &to));
+    call.finished(operation(call, "Renaming backup", volume, &to))
 }
 
-pub async fn delete(call: Call, owner: Owner, name: &str) -> Outcome {
-    let found = find(&call.view, &owner, name)?;
+pub async fn delete(call: &Call, volume: Volume<'_>, name: &str) -> Outcome {
+    let found = find(&call.view, volume.id, name)?;
     refuse(wait::lost_owner(&call.view, found.volume))?;
     call.propose(Command::Backup(BackupCommand::Delete { volume: found.volume, id: found.id })).await?;
-    let new = owner.operation(&call, "Deleting backup", &found.name);
+    let new = operation(call, "Deleting backup", volume, &found.name);
+    let deleted = event(call, volume, "backup-deleted", &found.name);
     call.start(new, |call, _| async move {
         wait::backup::gone(&call.tasks, found.volume, found.id).await?;
-        owner.publish_event(&call, "deleted", &found.name);
+        call.tasks.events.lifecycle(deleted);
         Ok(Map::new())
     })
 }
@@ -297,17 +229,18 @@ pub async fn delete(call: Call, owner: Owner, name: &str) -> Outcome {
 /// files of the storage volumes in its backup, unless `without_volumes` is set.
 pub async fn export(
     mut call: Call,
-    owner: Owner,
+    volume_id: VolumeId,
     name: &str,
     without_volumes: bool,
 ) -> Result<(String, Pieces), Error> {
-    if find(&call.view, &owner, name).is_err() {
+    if find(&call.view, volume_id, name).is_err() {
         // The backup may just have been created through another member.
         call.confirm().await?;
     }
-    let backup = find(&call.view, &owner, name)?;
+    let backup = find(&call.view, volume_id, name)?;
+    let volume = call.view.volume(volume_id).ok_or_else(volume_deleted_error)?;
     let name = backup.name.clone();
-    let mut wanted = plan_export(&call.view, &owner, backup)?;
+    let mut wanted = plan_export(&call.view, volume, backup)?;
     if !without_volumes {
         for part in call.view.group_volumes(wanted.backup.volume, wanted.backup.id) {
             let volume = call.view.volumes.get(&part.volume).ok_or_else(volume_deleted_error)?;
@@ -316,36 +249,36 @@ pub async fn export(
             // The enclosing file is compressed as a whole.
             backup.options.compression = Compression::None;
             backup.options.optimized = false;
-            let enclosed = plan_export(&call.view, &Owner::Volume(Box::new(volume.clone())), backup)?;
+            let enclosed = plan_export(&call.view, Volume::custom(&call.view, volume), backup)?;
             wanted.index.enclosed.push(enclosed.index.clone());
             wanted.enclosed.push(enclosed);
         }
     }
     let proposed = file_name(&wanted.index.name, wanted.backup.options.compression);
     let file = call.ports.backups.export(wanted).await?;
-    owner.publish_event(&call, "retrieved", &name);
-    Ok((proposed, with_reported_failure(call, owner, name, file)))
+    call.tasks.events.lifecycle(event(&call, volume, "backup-retrieved", &name));
+    let new = operation(&call, wire::EXPORTING, volume, &name);
+    Ok((proposed, with_reported_failure(call, new, file)))
 }
 
 /// Describes the file of one backup.
-fn plan_export(view: &StateView, owner: &Owner, backup: Backup) -> Result<Export, Error> {
-    let pool = owner.pool(view)?;
-    let (mut index, snapshots) = index::of(view, owner, &backup, &pool);
+fn plan_export(view: &StateView, volume: Volume<'_>, backup: Backup) -> Result<Export, Error> {
+    let pool = pool(volume)?;
+    let (mut index, snapshots) = index::of(view, volume, &backup, pool);
     index.volumes = attached_volumes(view, backup.volume, backup.id).ok_or_else(volume_deleted_error)?;
     if view.group_root((backup.volume, backup.id)).is_some() {
         index.backup_id = backup.name.to_string();
     }
-    Ok(Export { backup, pool: pool.name, index, snapshots, enclosed: Vec::new() })
+    Ok(Export { backup, pool: pool.name.clone(), index, snapshots, enclosed: Vec::new() })
 }
 
 /// Records an error in the stream as a failed operation before the client sees it, because a response that has begun
 /// can only be aborted.
-fn with_reported_failure(call: Call, owner: Owner, name: BackupName, file: Pieces) -> Pieces {
+fn with_reported_failure(call: Call, new: New, file: Pieces) -> Pieces {
     let reported = file.then(move |piece| {
         let failed = piece.as_ref().err().map(|error| {
             let why = Error::Refused(error.to_string());
-            let new = owner.operation(&call, wire::EXPORTING, &name);
-            (call.clone(), call.start_operation(new, |_| async { Err(why) }))
+            (call.clone(), call.start_operation(new.clone(), |_| async { Err(why) }))
         });
         async move {
             if let Some((call, begun)) = failed {

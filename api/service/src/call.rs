@@ -223,15 +223,20 @@ impl Call {
 
     /// Publishes a lifecycle event.
     pub fn publish_event(&self, action: &str, source: String, project: Option<&ProjectName>) {
+        self.tasks.events.lifecycle(self.event(action, source, project));
+    }
+
+    /// Prepares a lifecycle event that the caller of this request causes.
+    pub(crate) fn event(&self, action: &str, source: String, project: Option<&ProjectName>) -> LifecycleEvent {
         let name = source.rsplit('/').next().unwrap_or_default().to_owned();
-        self.tasks.events.lifecycle(LifecycleEvent {
+        LifecycleEvent {
             action: action.into(),
             source,
             name,
             project: project.cloned(),
             requestor: Some(self.who.requestor()),
             context: Map::new(),
-        });
+        }
     }
 
     /// Requests a state of an instance, and returns the number of the request. A guest that has to stop is killed.

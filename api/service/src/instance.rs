@@ -6,7 +6,6 @@ mod copy;
 mod copy_volumes;
 pub mod create;
 pub mod delete;
-pub mod find_snapshot;
 mod image_source;
 pub mod import;
 mod memory;

@@ -1,4 +1,4 @@
-//! What the API does, without HTTP: one module per object, with one function per request.
+//! What the API does, apart from serving HTTP: one module per object, with one function per request.
 //!
 //! ```text
 //!   basalt_api --Call, typed request--> instance, volume, network, ... --> commands, ports of this member
@@ -46,7 +46,6 @@ pub mod members;
 mod migration;
 pub mod moves;
 pub mod network;
-mod new_snapshot;
 mod object_lock;
 pub mod operation;
 pub mod outcome;
@@ -63,6 +62,7 @@ mod saved_disks;
 mod secret;
 pub mod server;
 mod service;
+pub mod snapshot;
 mod snapshot_identity;
 mod spawner;
 pub mod spec;

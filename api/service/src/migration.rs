@@ -7,13 +7,15 @@
 //!  relay   the client, to both           websocket operation             websocket operation
 //! ```
 
+pub(crate) mod payload;
 pub(crate) mod receive;
 
 use std::sync::OnceLock;
 
+use basalt_model::volume::Volume;
 use basalt_model::{ClusterState, SnapshotName, Timestamp};
 use basalt_port::PortError;
-use basalt_port::migration::{Incoming, Offered, Payload, Peer, ProgressSink, Transport};
+use basalt_port::migration::{Incoming, Offered, Peer, ProgressSink, Transport};
 use basalt_port::remote::ServerPolicy;
 use basalt_types::operation::Class;
 use basalt_types::volume::Target;
@@ -24,9 +26,9 @@ use uuid::Uuid;
 use crate::call::Call;
 use crate::error::Error;
 use crate::identity::lease::Lease;
-use crate::incomplete_copies;
 use crate::operation::{Handle, New};
 use crate::outcome::Outcome;
+use crate::{incomplete_copies, volume_resource};
 
 /// Metadata key in which clients look for progress.
 const PROGRESS: &str = "fs_progress";
@@ -84,8 +86,17 @@ fn reporter(handle: &Handle) -> Box<ProgressSink> {
     Box::new(move |text| handle.progress(PROGRESS, text))
 }
 
-/// Sends a volume in an operation: to `target`, or to whoever connects.
-pub(crate) fn send(call: &Call, new: New, target: Option<Target>, payload: Payload) -> Outcome {
+/// Sends a volume in an operation: to `target`, or to whoever connects. See [`payload::of`] for `snapshot` and `alone`.
+pub(crate) fn send(
+    call: &Call,
+    volume: Volume<'_>,
+    snapshot: Option<&str>,
+    alone: bool,
+    target: Option<Target>,
+) -> Outcome {
+    let payload = payload::of(&call.view, volume, snapshot, alone)?;
+    let description = if volume.instance().is_some() { "Migrating instance" } else { "Migrating storage volume" };
+    let new = volume_resource::operation(call, description, volume);
     let peer = target.map(|target| peer(call, "target", target)).transpose()?;
     let class = if peer.is_some() { Class::Task } else { Class::Websocket };
     let lease = call.lease();

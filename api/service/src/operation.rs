@@ -57,7 +57,7 @@ pub fn owner(id: Uuid) -> Option<NodeId> {
 }
 
 /// Parameters of a new operation.
-#[derive(Debug, Default)]
+#[derive(Debug, Clone, Default)]
 pub struct New {
     pub class: Class,
     pub description: &'static str,

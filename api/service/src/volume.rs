@@ -36,8 +36,6 @@ pub struct Place {
     pub name: String,
     pub kind: String,
     pub volume: String,
-    pub snapshot: String,
-    pub backup: String,
 }
 
 /// Kind of volume.

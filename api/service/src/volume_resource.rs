@@ -1,22 +1,33 @@
-//! How responses and operations refer to a storage volume.
+//! How responses, operations and lifecycle events refer to a volume. A root volume appears as its instance.
 
-use basalt_model::volume::CustomVolume;
+use basalt_model::volume::{CustomVolume, Record, Volume};
 
 use crate::call::Call;
+use crate::event::LifecycleEvent;
+use crate::instance_resource::instance_resources;
 use crate::operation::New;
 
 /// Returns the URL of a volume without `?project=`: lxc takes everything after the last slash as the name.
-pub fn url(volume: &CustomVolume) -> String {
+pub(crate) fn url(volume: &CustomVolume) -> String {
     format!("/1.0/storage-pools/{}/volumes/custom/{}", volume.pool, volume.name.in_url())
 }
 
 /// Returns the parameters of an operation on a volume. It is in the project of the request, whose events the client follows:
-/// the volume may belong to the default project, which shares it.
-pub(crate) fn operation(call: &Call, description: &'static str, volume: &CustomVolume) -> New {
-    New {
-        description,
-        project: call.project().ok(),
-        resources: vec![("storage_volumes", url(volume))],
-        ..New::default()
-    }
+/// a custom volume may belong to the default project, which shares it.
+pub(crate) fn operation(call: &Call, description: &'static str, volume: Volume<'_>) -> New {
+    let resources = match volume.record {
+        Record::Root(instance) => instance_resources(&instance.name),
+        Record::Custom(_) => vec![("storage_volumes", volume.path())],
+    };
+    New { description, project: call.project().ok(), resources, ..New::default() }
+}
+
+/// Prepares a lifecycle event about the object at `path`: the volume, or one of its snapshots or backups. `action`, such
+/// as `snapshot-created`, gets the prefix `instance-` or `storage-volume-`.
+pub fn event(call: &Call, volume: Volume<'_>, action: &str, path: String) -> LifecycleEvent {
+    let prefix = match volume.record {
+        Record::Root(_) => "instance",
+        Record::Custom(_) => "storage-volume",
+    };
+    call.event(&format!("{prefix}-{action}"), path, Some(volume.project()))
 }

@@ -27,13 +27,7 @@ pub(super) fn of(call: Call, path: &str) -> Option<Value> {
             }))
         }
         ["storage-pools", pool, "volumes", "custom", volume] => {
-            let place = Place {
-                name: pool.into(),
-                kind: "custom".into(),
-                volume: volume.into(),
-                snapshot: String::new(),
-                backup: String::new(),
-            };
+            let place = Place { name: pool.into(), kind: "custom".into(), volume: volume.into() };
             let volume = find::custom(&call, &place).ok()?;
             Some(json!({"config": volume.config, "description": volume.description}))
         }

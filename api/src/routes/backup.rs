@@ -4,8 +4,10 @@ pub(super) mod receive;
 pub(super) mod several;
 
 use axum::body::Body;
-use basalt_service::backup::{self as service, Owner};
-use basalt_service::render;
+use basalt_service::outcome::{Outcome, Shown};
+use basalt_service::volume::find;
+use basalt_service::{Call, backup as service, render};
+use basalt_types::backup as wire;
 use http::HeaderValue;
 use http::header::CONTENT_DISPOSITION;
 
@@ -13,22 +15,48 @@ use crate::call::HttpCall;
 use crate::error::Error;
 use crate::reply::{self, Reply};
 use crate::route::BYTES;
+use crate::volume_path::VolumePath;
 
-pub(super) fn list(call: &HttpCall, owner: &Owner) -> Reply {
-    let all = render::backups(&call.view, owner.id());
+pub(super) async fn list(call: HttpCall, path: VolumePath) -> Reply {
+    let volume = path.find(&call)?;
+    let all = render::backups(&call.view, volume.id);
     match call.recursion() {
         0 => {
-            let suffix = owner.project().suffix();
+            let suffix = volume.project().suffix();
             reply::sync(all.iter().map(|one| format!("{}/{}{suffix}", call.path, one.name)).collect::<Vec<_>>())
         }
         _ => reply::sync(all),
     }
 }
 
-/// Streams the backup file. This member must own the volume.
-pub(super) async fn export(call: HttpCall, owner: Owner, name: &str) -> Reply {
+pub(super) async fn create(call: Call, path: VolumePath, body: wire::Post) -> Outcome {
+    service::create(&call, path.find(&call)?, body).await
+}
+
+pub(super) async fn get(call: Call, path: VolumePath, name: String) -> Shown<wire::Backup> {
+    service::get(&call, path.find(&call)?, &name)
+}
+
+pub(super) async fn rename(call: Call, path: VolumePath, name: String, body: wire::Rename) -> Outcome {
+    service::rename(&call, path.find(&call)?, &name, body).await
+}
+
+pub(super) async fn delete(call: Call, path: VolumePath, name: String) -> Outcome {
+    service::delete(&call, path.find(&call)?, &name).await
+}
+
+/// Streams the backup file. Any other member than the volume's owner forwards the request.
+pub(super) async fn export(mut call: HttpCall, path: VolumePath, name: String) -> Reply {
+    let volume_id = match &path {
+        VolumePath::Instance(instance) => call.local_instance(instance).await?.id.into(),
+        VolumePath::Pool(place) => {
+            let volume = find::local(&mut call, place).await?;
+            find::check_local(&call, &volume)?;
+            volume.id
+        }
+    };
     let without_volumes = call.flag("without-volumes");
-    let (proposed, file) = service::export(call.into(), owner, name, without_volumes).await?;
+    let (proposed, file) = service::export(call.into(), volume_id, &name, without_volumes).await?;
     let mut answer = reply::raw(BYTES, Body::from_stream(file));
     let value = HeaderValue::from_str(&format!("attachment;filename={proposed}"));
     answer.headers_mut().insert(CONTENT_DISPOSITION, value.map_err(|why| Error::Internal(why.to_string()))?);

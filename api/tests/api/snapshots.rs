@@ -2,6 +2,7 @@
 
 use serde_json::{Value, json};
 
+use crate::members::event;
 use crate::world::World;
 
 const URL: &str = "/1.0/instances/c1/snapshots";
@@ -205,5 +206,43 @@ async fn a_launch_with_a_snapshot_at_each_start_is_a_creation_and_a_start() {
         let state = world.state();
         let found = state.instances.values().find(|instance| instance.name.as_str() == name).unwrap();
         assert_eq!((found.runs(), found.last_used_at != found.created_at), (true, starts_later), "{schedule}");
+    }
+}
+
+#[tokio::test]
+async fn operations_and_events_name_the_kind_of_volume() {
+    let world = World::of(1).await;
+    let client = world.client();
+    world.create("c1", false).await;
+    client.post("/1.0/storage-pools/default/volumes/custom", json!({"name": "data"})).await.ok();
+    let mut listener = client.websocket("/1.0/events?type=lifecycle").await.unwrap();
+    let instance = "/1.0/instances/c1";
+    let volume = "/1.0/storage-pools/default/volumes/custom/data";
+    let of_backups = ["Backing up", "Renaming backup", "Deleting backup"];
+    let of_instance = ["Snapshotting instance", "Renaming snapshot", "Deleting snapshot"];
+    let of_volume =
+        ["Creating storage volume snapshot", "Renaming storage volume snapshot", "Deleting storage volume snapshot"];
+    for (url, collection, prefix, resource, descriptions) in [
+        (instance, "snapshots", "instance-snapshot", "instances", of_instance),
+        (instance, "backups", "instance-backup", "instances", of_backups),
+        (volume, "snapshots", "storage-volume-snapshot", "storage_volumes", of_volume),
+        (volume, "backups", "storage-volume-backup", "storage_volumes", of_backups),
+    ] {
+        let old = format!("{url}/{collection}/old");
+        let new = format!("{url}/{collection}/new");
+        let operations = [
+            client.done(client.post(&format!("{url}/{collection}"), json!({"name": "old"})).await).await,
+            client.done(client.post(&old, json!({"name": "new"})).await).await,
+            client.done(client.delete(&new).await).await,
+        ];
+        for (operation, description) in operations.into_iter().zip(descriptions) {
+            assert_eq!(operation.description, description);
+            assert_eq!(operation.resources.unwrap()[resource], [url]);
+        }
+        for (action, source) in [("created", &old), ("renamed", &new), ("deleted", &new)] {
+            let published = event(&mut listener).await;
+            assert_eq!(published["metadata"]["action"], format!("{prefix}-{action}"));
+            assert_eq!(published["metadata"]["source"], source.as_str());
+        }
     }
 }

@@ -7,24 +7,24 @@ use basalt_model::instance::{Instance, Spec};
 use basalt_model::keys::{instance, volume as keys};
 use basalt_model::pool::Pool;
 use basalt_model::snapshot::{Snapshot, VolumeSpec};
-use basalt_model::volume::{Content, CustomVolume};
+use basalt_model::volume::{Content, CustomVolume, Record, Volume};
 use basalt_model::{ProjectName, SnapshotId, StateView, Timestamp, device};
 use basalt_port::clock;
 use basalt_types::backup_file::{Config, Index};
 use basalt_types::operation::Status;
 use basalt_types::{Devices, Map, volume as wire};
 
-use super::{Owner, addresses};
+use super::addresses;
 use crate::render;
 
 /// Returns the index, and the snapshots in the file.
-pub(crate) fn of(view: &StateView, owner: &Owner, backup: &Backup, pool: &Pool) -> (Index, Vec<SnapshotId>) {
+pub(crate) fn of(view: &StateView, volume: Volume<'_>, backup: &Backup, pool: &Pool) -> (Index, Vec<SnapshotId>) {
     let is_part =
         |created_at: Timestamp| !backup.options.alone && (created_at <= backup.created_at || backup.options.in_place);
-    let (config, ids) = describe(view, owner, &backup.subject, is_part);
-    let (name, kind) = match owner {
-        Owner::Instance(found) => (found.name.to_string(), found.spec.kind.as_str()),
-        Owner::Volume(found) => (found.name.to_string(), "custom"),
+    let (config, ids) = describe(view, volume, &backup.subject, is_part);
+    let (name, kind) = match volume.record {
+        Record::Root(found) => (found.name.to_string(), found.spec.kind.as_str()),
+        Record::Custom(found) => (found.name.to_string(), "custom"),
     };
     let pool_of = basalt_types::pool::Pool {
         name: pool.name.to_string(),
@@ -49,7 +49,7 @@ pub(crate) fn of(view: &StateView, owner: &Owner, backup: &Backup, pool: &Pool) 
         enclosed: Vec::new(),
         addresses: Default::default(),
     };
-    if let (Owner::Instance(found), Subject::Instance(spec)) = (owner, &backup.subject) {
+    if let (Record::Root(found), Subject::Instance(spec)) = (volume.record, &backup.subject) {
         let snapshots = view.snapshots_of(found.id).filter(|one| ids.contains(&one.id));
         let mut volumes = BTreeSet::new();
         for (name, spec) in snapshots.map(|one| (one.name.as_str(), &one.spec)).chain([("", spec.as_ref())]) {
@@ -70,12 +70,12 @@ pub(crate) fn of(view: &StateView, owner: &Owner, backup: &Backup, pool: &Pool) 
 /// the included snapshots, oldest first: those whose creation time `is_part` accepts.
 pub(crate) fn describe(
     view: &StateView,
-    owner: &Owner,
+    volume: Volume<'_>,
     subject: &Subject,
     is_part: impl Fn(Timestamp) -> bool,
 ) -> (Config, Vec<SnapshotId>) {
-    match owner {
-        Owner::Instance(found) => {
+    match volume.record {
+        Record::Root(found) => {
             let all = view.snapshots_of(found.id).filter(|one| one.is_ready() && is_part(one.created_at));
             let mut all: Vec<&Snapshot> = all.collect();
             all.sort_by_key(|one| (one.created_at, one.id));
@@ -85,7 +85,7 @@ pub(crate) fn describe(
             };
             (of_instance(view, found, spec, &all), all.iter().map(|one| one.id).collect())
         }
-        Owner::Volume(found) => {
+        Record::Custom(found) => {
             let all = view.snapshots_of_volume(found.id).filter(|one| one.is_ready() && is_part(one.created_at));
             let mut all: Vec<&Snapshot<VolumeSpec>> = all.collect();
             all.sort_by_key(|one| (one.created_at, one.id));
@@ -102,10 +102,7 @@ fn of_instance(view: &StateView, found: &Instance, spec: &Spec, snapshots: &[&Sn
     container.config.retain(|key, _| is_portable(key));
     container.expanded_config.retain(|key, _| is_portable(key));
     add_root(view, &found.project, spec, &mut container.devices);
-    let content = match spec.kind {
-        basalt_model::instance::Kind::Container => Content::Files,
-        basalt_model::instance::Kind::VirtualMachine => Content::Block,
-    };
+    let content = Content::from(spec.kind);
     let of_snapshot = |one: &&Snapshot| {
         let mut shown = render::snapshot(view, found, one);
         shown.config.retain(|key, _| is_portable(key));

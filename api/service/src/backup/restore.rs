@@ -7,7 +7,7 @@
 use basalt_model::command::{InstanceCommand, VolumeCommand};
 use basalt_model::instance::Instance;
 use basalt_model::snapshot::{Snapshot, VolumeSpec};
-use basalt_model::volume::CustomVolume;
+use basalt_model::volume::{CustomVolume, Volume};
 use basalt_model::{Command, InstanceId, VolumeId};
 use basalt_port::backups::{BackupFile, Growth};
 use basalt_port::volumes::IncomingVolume;
@@ -49,7 +49,8 @@ impl Restore {
                 (new, "instance-created", format!("/1.0/instances/{}", made.name), made.project.clone())
             }
             Record::Volume(made, _) => {
-                let new = volume_resource::operation(&call, "Creating storage volume", made);
+                let new =
+                    volume_resource::operation(&call, "Creating storage volume", Volume::custom(&call.view, made));
                 (new, "storage-volume-created", volume_resource::url(made), made.project.clone())
             }
         };

@@ -6,10 +6,10 @@ use basalt_model::{InstanceName, ProfileName, ProjectName, SnapshotId, StateView
 use basalt_types::Map;
 use basalt_types::instance::Post;
 
-use super::{adapt, address, find_snapshot, protection, set_aside, volatile};
+use super::{adapt, address, protection, set_aside, volatile};
 use crate::call::Call;
 use crate::error::Error;
-use crate::spec;
+use crate::{snapshot, spec};
 
 /// Returns the instance to copy, the snapshot if one is named, and the spec to copy.
 pub(crate) fn source(
@@ -38,7 +38,7 @@ pub(crate) fn source(
             Ok((instance, None, spec))
         }
         Some(point) => {
-            let found = find_snapshot::find(call, &instance, point)?;
+            let found = snapshot::find_of_instance(&call.view, &instance, point)?;
             Ok((instance, Some(found.id), found.spec))
         }
     }

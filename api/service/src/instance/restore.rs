@@ -16,12 +16,12 @@ use serde_json::{Map, json};
 
 use super::adapt::{describe_omissions, keep_root, lost_devices, lost_profiles};
 use super::shared_volumes::{self, SourceLocation};
-use super::{address, delete, find_snapshot, protection, set_aside, volatile};
+use super::{address, delete, protection, set_aside, volatile};
 use crate::call::Call;
 use crate::error::{Error, refuse};
 use crate::operation::New;
 use crate::outcome::Outcome;
-use crate::wait;
+use crate::{snapshot, wait};
 
 /// A running guest is killed: its changes since the snapshot are discarded anyway.
 const KILL: StopMode = StopMode { force: true, timeout_secs: None };
@@ -29,7 +29,7 @@ const KILL: StopMode = StopMode { force: true, timeout_secs: None };
 /// Restores a snapshot. `given` is its name, with or without the instance name in front.
 pub(crate) async fn restore(call: &Call, instance: &Instance, given: &str, stateful: bool) -> Outcome {
     let short = given.strip_prefix(&format!("{}/", instance.name)).unwrap_or(given);
-    let wanted = find_snapshot::find(call, instance, short)?;
+    let wanted = snapshot::find_of_instance(&call.view, instance, short)?;
     delete::check_replaceable(call, instance)?;
     refuse(wait::lost_owner(&call.view, instance.id))?;
     let memory = if stateful { wanted.spec.saved_memory() } else { None };

@@ -15,7 +15,7 @@ use crate::operation::New;
 use crate::outcome::{self, Outcome};
 use crate::snapshot_identity::{Differences, differences};
 use crate::volume_resource::url;
-use crate::wait;
+use crate::{snapshot, wait};
 
 pub(crate) async fn post(call: Call, pool: &Pool, body: Post) -> Outcome {
     let (source, point) = source(&call, pool, &body.source)?;
@@ -87,7 +87,7 @@ fn source(call: &Call, pool: &Pool, wanted: &Source) -> Result<(CustomVolume, Op
     match point {
         None => Ok((volume.clone(), None)),
         Some(point) => {
-            let point = find::snapshot_named(call, volume, point)?;
+            let point = snapshot::find_of_custom(&call.view, volume, point)?;
             Ok((CustomVolume { config: point.spec.config, ..volume.clone() }, Some(point.id)))
         }
     }

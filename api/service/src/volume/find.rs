@@ -1,7 +1,6 @@
 //! Finds the volume that a request names.
 
 use basalt_model::instance::{self, Instance};
-use basalt_model::snapshot::{Snapshot, VolumeSpec};
 use basalt_model::volume::{CustomVolume, Stage};
 use basalt_model::{InstanceName, PoolName, ProjectName, StateView, VolumeName};
 
@@ -121,14 +120,6 @@ pub fn owner(call: &Call, place: &Place, kind: instance::Kind) -> Result<Instanc
     let is_here =
         |i: &&Instance| i.spec.kind == kind && call.view.root_pool(&i.project, &i.spec).as_ref() == Some(&pool.name);
     found.filter(is_here).cloned().ok_or_else(|| Error::NotFound("Storage volume".into()))
-}
-
-/// Finds a snapshot by name.
-pub fn snapshot_named(call: &Call, volume: &CustomVolume, name: &str) -> Result<Snapshot<VolumeSpec>, Error> {
-    let mut all = call.view.snapshots_of_volume(volume.id).filter(|snapshot| snapshot.is_ready());
-    let found = all.find(|snapshot| snapshot.name.as_str() == name);
-    let missing = || Error::NotFound(format!("Snapshot {name:?} of storage volume {:?}", volume.name.as_str()));
-    found.cloned().ok_or_else(missing)
 }
 
 #[cfg(test)]

@@ -3,7 +3,7 @@
 use basalt_model::command::VolumeCommand;
 use basalt_model::keys::volume::SIZE;
 use basalt_model::pool::Pool;
-use basalt_model::volume::{Content, CustomVolume, Origin};
+use basalt_model::volume::{Content, CustomVolume, Origin, Volume};
 use basalt_model::{ClusterState, Command};
 use basalt_port::volumes::VolumeUpload;
 use bytes::Bytes;
@@ -37,7 +37,7 @@ pub async fn made<E>(
     let id = volume.id;
     let url = url(&volume);
     let project = volume.project.clone();
-    let new = operation(&call, "Creating storage volume", &volume);
+    let new = operation(&call, "Creating storage volume", Volume::custom(&call.view, &volume));
     let create = create_command(volume);
     // Continue even if the client disconnects, so that the record is not left without its content.
     run_to_completion(&call.clone(), async move {

@@ -1,16 +1,11 @@
 //! Sends an instance or a snapshot to another server.
 
-use basalt_model::SnapshotId;
-use basalt_model::backup::Subject;
-use basalt_model::instance::{Instance, Kind};
-use basalt_port::migration::{Payload, PayloadKind};
+use basalt_model::instance::Kind;
+use basalt_model::volume::Volume;
 use basalt_types::instance::Rename;
 
-use crate::backup::Owner;
-use crate::backup::index::describe;
 use crate::call::Call;
 use crate::error::Error;
-use crate::instance::find_snapshot;
 use crate::migration;
 use crate::outcome::Outcome;
 
@@ -34,38 +29,11 @@ pub(crate) async fn instance(mut call: Call, name: &str, body: Rename) -> Outcom
         }
     }
     let alone = body.instance_only || body.container_only;
-    let subject = Subject::Instance(Box::new(instance.spec.clone()));
-    send(&call, instance, &subject, None, alone, body)
+    migration::send(&call, Volume::root(&call.view, &instance), None, alone, body.target)
 }
 
 /// Sends an instance as it was when one of its snapshots was taken.
 pub(crate) async fn snapshot(mut call: Call, name: &str, snapshot: &str, body: Rename) -> Outcome {
     let instance = call.local_instance(name).await?;
-    let found = find_snapshot::find(&call, &instance, snapshot)?;
-    send(&call, instance, &Subject::Instance(Box::new(found.spec)), Some(found.id), true, body)
-}
-
-fn send(
-    call: &Call,
-    instance: Instance,
-    subject: &Subject,
-    point: Option<SnapshotId>,
-    alone: bool,
-    body: Rename,
-) -> Outcome {
-    let new = call.instance_operation("Migrating instance", &instance);
-    let pool = call.view.root_pool(&instance.project, &instance.spec);
-    let pool = pool.ok_or_else(|| Error::Refused("the instance has no root disk".into()))?;
-    let payload_kind = payload_kind(instance.spec.kind);
-    let runs = payload_kind == PayloadKind::Container && point.is_none() && instance.runs();
-    let volume = instance.id.into();
-    let (config, snapshots) = describe(&call.view, &Owner::Instance(Box::new(instance)), subject, |_| !alone);
-    migration::send(call, new, body.target, Payload { payload_kind, volume, pool, point, snapshots, config, runs })
-}
-
-pub(crate) fn payload_kind(kind: Kind) -> PayloadKind {
-    match kind {
-        Kind::Container => PayloadKind::Container,
-        Kind::VirtualMachine => PayloadKind::Vm,
-    }
+    migration::send(&call, Volume::root(&call.view, &instance), Some(snapshot), true, body.target)
 }

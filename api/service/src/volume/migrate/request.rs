@@ -6,7 +6,7 @@ use basalt_model::command::VolumeCommand;
 use basalt_model::keys::volume::SIZE;
 use basalt_model::pool::Pool;
 use basalt_model::snapshot::{Snapshot, Stage, VolumeSpec};
-use basalt_model::volume::{Content, CustomVolume, Work};
+use basalt_model::volume::{Content, CustomVolume, Volume, Work};
 use basalt_model::{ClusterState, Command, SnapshotId, Timestamp, VolumeId};
 use basalt_port::clock;
 use basalt_port::migration::{Incoming, Offered, PayloadKind};
@@ -16,7 +16,7 @@ use basalt_types::volume as wire;
 use crate::call::Call;
 use crate::error::Error;
 use crate::migration::receive::{self, Begun, Delivery};
-use crate::migration::{compare_snapshots, snapshot_name};
+use crate::migration::{compare_snapshots, payload, snapshot_name};
 use crate::operation::{Handle, New};
 use crate::volume::{edit, import, refresh};
 use crate::volume_resource::{operation, url};
@@ -127,15 +127,15 @@ impl receive::ReceiveRequest for ReceiveRequest {
     type Record = Record;
 
     fn payload_kind(&self) -> PayloadKind {
-        super::payload_kind(self.content)
+        payload::custom_kind(self.content)
     }
 
     fn operation(&self, call: &Call) -> Result<New, Error> {
         match &self.old {
-            Some(old) => Ok(operation(call, "Refreshing storage volume", old)),
+            Some(old) => Ok(operation(call, "Refreshing storage volume", Volume::custom(&call.view, old))),
             None => {
                 let (volume, _, _) = self.records(call, &Config::default(), Vec::new())?;
-                Ok(operation(call, "Creating storage volume", &volume))
+                Ok(operation(call, "Creating storage volume", Volume::custom(&call.view, &volume)))
             }
         }
     }

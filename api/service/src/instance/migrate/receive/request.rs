@@ -17,13 +17,12 @@ use crate::backup::omission_warnings;
 use crate::call::Call;
 use crate::error::Error;
 use crate::instance::import::Purpose;
-use crate::instance::migrate::send;
 use crate::instance::shared_volumes::SourceLocation;
 use crate::instance::{
     address, delete, import, new_instance, refresh, refresh_config, shared_volumes, size, stopped, volatile,
 };
 use crate::migration::receive::{self, Begun, Delivery};
-use crate::migration::{compare_snapshots, is_same};
+use crate::migration::{compare_snapshots, is_same, payload};
 use crate::operation::{Handle, New};
 use crate::{instance_resource, spec, wait};
 
@@ -104,7 +103,7 @@ impl ReceiveRequest {
         let source = &body.source;
         Ok(ReceiveRequest {
             old,
-            payload_kind: send::payload_kind(kind),
+            payload_kind: payload::instance_kind(kind),
             name,
             place,
             config,

@@ -1,0 +1,166 @@
+//! Finds, takes, renames and deletes the snapshots of any volume. `instance::snapshot` and `volume::snapshot` have the
+//! parts in which the requests of the two kinds differ: their bodies, responses and ETags.
+
+use basalt_model::command::{SnapshotCommand, VolumeCommand};
+use basalt_model::instance::Instance;
+use basalt_model::snapshot::{AnySnapshot, Snapshot, VolumeSpec};
+use basalt_model::volume::{CustomVolume, Record, Volume};
+use basalt_model::{ClusterState, Command, SnapshotId, SnapshotName, Timestamp};
+use basalt_port::clock;
+use basalt_scheduler::snapshot_name;
+use serde_json::Map;
+
+use crate::call::Call;
+use crate::error::{Error, refuse};
+use crate::event::LifecycleEvent;
+use crate::operation::New;
+use crate::outcome::Outcome;
+use crate::{volume_resource, wait};
+
+/// Number of generated names to try if other requests take them first.
+const NAME_TRIES: usize = 20;
+
+#[derive(Clone)]
+pub(crate) struct NewSnapshot {
+    pub(crate) id: SnapshotId,
+    pub(crate) name: SnapshotName,
+    pub(crate) at: Timestamp,
+    pub(crate) expires_at: Timestamp,
+}
+
+/// Returns the available snapshot with this name.
+pub fn find<'a>(volume: Volume<'a>, name: &str) -> Result<&'a AnySnapshot, Error> {
+    find_among(volume, volume.state.snapshots_of_any(volume.id), name)
+}
+
+/// Like [`find`], with the configuration that the snapshot of an instance has saved.
+pub(crate) fn find_of_instance(state: &ClusterState, instance: &Instance, name: &str) -> Result<Snapshot, Error> {
+    find_among(Volume::root(state, instance), state.snapshots_of(instance.id), name).cloned()
+}
+
+/// Like [`find`], with the configuration that the snapshot of a custom volume has saved.
+pub(crate) fn find_of_custom(
+    state: &ClusterState,
+    volume: &CustomVolume,
+    name: &str,
+) -> Result<Snapshot<VolumeSpec>, Error> {
+    find_among(Volume::custom(state, volume), state.snapshots_of_volume(volume.id), name).cloned()
+}
+
+fn find_among<'a, S: ?Sized + 'a>(
+    volume: Volume<'_>,
+    mut snapshots: impl Iterator<Item = &'a Snapshot<S>>,
+    name: &str,
+) -> Result<&'a Snapshot<S>, Error> {
+    snapshots.find(|snapshot| snapshot.is_ready() && snapshot.name.as_str() == name).ok_or_else(|| {
+        Error::NotFound(match volume.record {
+            Record::Root(instance) => format!("Snapshot {name:?} of instance {:?}", instance.name.as_str()),
+            Record::Custom(custom) => format!("Snapshot {name:?} of storage volume {:?}", custom.name.as_str()),
+        })
+    })
+}
+
+fn url(volume: Volume<'_>, name: &SnapshotName) -> String {
+    format!("{}/snapshots/{name}", volume.path())
+}
+
+pub(crate) fn operation(call: &Call, description: &'static str, volume: Volume<'_>, name: &SnapshotName) -> New {
+    let kind = if volume.instance().is_some() { "instances_snapshots" } else { "storage_volume_snapshots" };
+    let mut new = volume_resource::operation(call, description, volume);
+    new.resources.push((kind, url(volume, name)));
+    new
+}
+
+pub(crate) fn event(call: &Call, volume: Volume<'_>, action: &str, name: &SnapshotName) -> LifecycleEvent {
+    volume_resource::event(call, volume, action, url(volume, name))
+}
+
+/// Requests a snapshot with `command`, and starts the operation that waits for it.
+pub(crate) async fn create(
+    call: &Call,
+    volume: Volume<'_>,
+    name: &str,
+    expires_at: Option<&str>,
+    command: impl Fn(NewSnapshot) -> Command,
+) -> Outcome {
+    let NewSnapshot { id, name, .. } = propose(call, volume, name, expires_at, command).await?;
+    let description =
+        if volume.instance().is_some() { "Snapshotting instance" } else { "Creating storage volume snapshot" };
+    let created = event(call, volume, "snapshot-created", &name);
+    let volume_id = volume.id;
+    call.start(operation(call, description, volume, &name), |call, _| async move {
+        wait::snapshot::taken(&call.tasks, volume_id, id).await?;
+        call.tasks.events.lifecycle(created);
+        Ok(Map::new())
+    })
+}
+
+/// Proposes the `command` for a snapshot. An empty name follows `snapshots.pattern`, and a missing expiry
+/// `snapshots.expiry`.
+async fn propose(
+    call: &Call,
+    volume: Volume<'_>,
+    name: &str,
+    expires_at: Option<&str>,
+    command: impl Fn(NewSnapshot) -> Command,
+) -> Result<NewSnapshot, Error> {
+    refuse(wait::lost_owner(&call.view, volume.id))?;
+    let id = SnapshotId(uuid::Uuid::now_v7());
+    let at = clock::now();
+    let expires_at = match expires_at {
+        Some(text) => clock::parse(text).map_err(|e| Error::invalid("expires_at", e))?,
+        None => snapshot_name::expiry(volume, at).map_err(|e| Error::invalid("config.snapshots.expiry", e))?,
+    };
+    for _ in 0..NAME_TRIES {
+        let chosen = if name.is_empty() {
+            let view = call.tasks.cluster.linearizable().await?;
+            let next = snapshot_name::name(Volume { state: &view, ..volume }, at);
+            next.map_err(|e| Error::invalid("config.snapshots.pattern", e))?
+        } else {
+            SnapshotName::new(name).map_err(|e| Error::invalid("name", e))?
+        };
+        let new = NewSnapshot { id, name: chosen, at, expires_at };
+        match call.propose(command(new.clone())).await {
+            Err(Error::Conflict(_)) if name.is_empty() => {}
+            proposed => return proposed.map(|_| new),
+        }
+    }
+    Err(Error::Unavailable("all generated snapshot names were already taken: specify a name".into()))
+}
+
+pub(crate) async fn rename(call: &Call, volume: Volume<'_>, name: &str, new_name: String) -> Outcome {
+    let id = find(volume, name)?.id;
+    let new_name = SnapshotName::new(new_name).map_err(|e| Error::invalid("name", e))?;
+    let command = match volume.record {
+        Record::Root(instance) => {
+            Command::Snapshot(SnapshotCommand::Rename { instance: instance.id, id, name: new_name.clone() })
+        }
+        Record::Custom(custom) => {
+            let Snapshot { spec, expires_at, .. } = find_of_custom(volume.state, custom, name)?;
+            let name = new_name.clone();
+            let description = spec.description;
+            Command::Volume(VolumeCommand::UpdateSnapshot { volume: custom.id, id, name, description, expires_at })
+        }
+    };
+    call.propose(command).await?;
+    call.tasks.events.lifecycle(event(call, volume, "snapshot-renamed", &new_name));
+    let description =
+        if volume.instance().is_some() { "Renaming snapshot" } else { "Renaming storage volume snapshot" };
+    call.finished(operation(call, description, volume, &new_name))
+}
+
+pub(crate) async fn delete(call: &Call, volume: Volume<'_>, name: &str) -> Outcome {
+    let found = find(volume, name)?;
+    refuse(wait::lost_owner(&call.view, volume.id))?;
+    call.propose(volume.delete_snapshot(found.id)).await?;
+    let description =
+        if volume.instance().is_some() { "Deleting snapshot" } else { "Deleting storage volume snapshot" };
+    let deleted = event(call, volume, "snapshot-deleted", &found.name);
+    let volume_id = volume.id;
+    let id = found.id;
+    call.start(operation(call, description, volume, &found.name), |call, _| async move {
+        wait::snapshot::gone(&call.tasks, volume_id, id).await?;
+        call.tasks.events.lifecycle(deleted);
+        Ok(Map::new())
+    })
+}

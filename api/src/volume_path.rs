@@ -1,0 +1,27 @@
+//! Lets one handler serve a route of instances and the same route of storage volumes.
+
+use basalt_model::VolumeId;
+use basalt_model::volume::Volume;
+use basalt_service::Call;
+use basalt_service::volume::{Place, find};
+
+use crate::error::Error;
+
+/// The volume that the path of a request names.
+#[derive(Debug)]
+pub(crate) enum VolumePath {
+    /// The root volume of the instance with this name.
+    Instance(String),
+    Pool(Place),
+}
+
+impl VolumePath {
+    /// Returns the volume, if the caller may access it.
+    pub(crate) fn find<'a>(&self, call: &'a Call) -> Result<Volume<'a>, Error> {
+        let id: VolumeId = match self {
+            VolumePath::Instance(name) => call.instance(name)?.id.into(),
+            VolumePath::Pool(place) => find::custom(call, place)?.id,
+        };
+        call.view.volume(id).ok_or_else(|| Error::NotFound("Storage volume".into()))
+    }
+}
