@@ -66,10 +66,12 @@ pub(super) async fn perform(
 }
 
 /// Returns the report for a failed step; `None` if the step must be retried until it succeeds.
-pub(super) fn failure(step: HostStep, reason: String) -> Option<Report> {
+pub(super) fn failure(step: HostStep, error: &StepError, reason: String) -> Option<Report> {
     match step {
         HostStep::Volume(VolumeStep::Create) => Some(Report::Failed { reason }),
         HostStep::Volume(VolumeStep::TakeSnapshot(snapshot)) => Some(Report::NotTaken { snapshot, reason }),
+        // The job may have completed in an earlier pass whose report failed.
+        HostStep::Volume(VolumeStep::RunJob(_)) if matches!(error, StepError::NoQuorum(_)) => None,
         HostStep::Volume(VolumeStep::RunJob(job)) => Some(Report::Ended { job, failed: Some(reason) }),
         HostStep::Resize(_) | HostStep::Volume(VolumeStep::RemoveSnapshot(_)) | HostStep::Destroy => None,
     }
@@ -132,4 +134,19 @@ async fn state(ctx: &Context) -> Result<StateView, StepError> {
 async fn confirmed(ctx: &Context, volume: &CustomVolume) -> Result<CustomVolume, StepError> {
     let fresh = state(ctx).await?;
     fresh.volumes.get(&volume.id).cloned().ok_or(StepError::Overtaken)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_lost_quorum_does_not_fail_a_job() {
+        let report = |error| failure(HostStep::Volume(VolumeStep::RunJob(3)), &error, "why".into());
+        assert_eq!(report(StepError::NoQuorum("no leader".into())), None);
+        assert_eq!(
+            report(StepError::Busy("in use".into())),
+            Some(Report::Ended { job: 3, failed: Some("why".into()) })
+        );
+    }
 }

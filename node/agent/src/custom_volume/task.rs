@@ -140,7 +140,7 @@ async fn run_steps(
     };
     let error = error.with_fault(&volume.pool, ctx.pools.fault(&volume.pool));
     let reason = hinted(view, ctx.me, &error.to_string(), &[]);
-    let Some(report) = execute::failure(step, reason) else { return Err(error) };
+    let Some(report) = execute::failure(step, &error, reason) else { return Err(error) };
     tracing::warn!(volume = %volume.name, id = %volume.id, ?step, %error, "failed");
     ctx.metrics.failures.inc();
     Ok(Some(report))
