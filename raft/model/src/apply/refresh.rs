@@ -10,7 +10,7 @@ use super::lookup::{find, find_active};
 use super::rebuild::check_idle;
 use super::{Outcome, exists, expect_generation, invalid, snapshot_stage};
 use crate::instance::{Config, CopyOf, Instance, Intent, Phase, Refresh, Spec};
-use crate::snapshot::{Snapshot, Stage};
+use crate::snapshot::Snapshot;
 use crate::{ClusterState, Generation, InstanceId, Rejected, SnapshotId};
 
 /// Starts the refresh that the user requested.
@@ -79,9 +79,7 @@ fn start(
     for snapshot in incoming {
         state.snapshots.insert((id, snapshot.id), snapshot);
     }
-    snapshot_stage::advance(state, id.into(), |snapshot, stage| {
-        Some(if stage == Stage::Ready && obsolete.contains(&snapshot) { Stage::Former } else { stage })
-    });
+    snapshot_stage::mark_obsolete(state, id.into(), obsolete);
     let mut instance = find(state, id)?;
     let request = instance.run.request + 1;
     instance.run.intent = Intent::Stopped;

@@ -74,6 +74,13 @@ pub(super) fn advance(state: &mut ClusterState, volume: VolumeId, next: impl Fn(
     }
 }
 
+/// Marks the snapshots that a refresh removes if it succeeds, which frees their names.
+pub(super) fn mark_obsolete(state: &mut ClusterState, volume: VolumeId, obsolete: &[SnapshotId]) {
+    advance(state, volume, |id, stage| {
+        Some(if stage == Stage::Ready && obsolete.contains(&id) { Stage::Former } else { stage })
+    });
+}
+
 /// Resolves the incoming and the obsolete snapshots of a job that replaces the content of a volume.
 pub(super) fn end_job(state: &mut ClusterState, volume: VolumeId, has_succeeded: bool) {
     advance(state, volume, |_, stage| match stage {

@@ -34,9 +34,7 @@ pub(super) fn begin(
         Work::Receive => {}
     }
     let mut after = state.clone();
-    snapshot_stage::advance(&mut after, id, |snapshot, stage| {
-        Some(if stage == Stage::Ready && obsolete.contains(&snapshot) { Stage::Former } else { stage })
-    });
+    snapshot_stage::mark_obsolete(&mut after, id, obsolete);
     let incoming = snapshot::incoming(&after, id, snapshots)?;
     find(&mut after, id)?.job = JobRecord { number: found.job.number + 1, work: Some(work.clone()), failed: None };
     snapshot::insert(&mut after, incoming);
