@@ -255,6 +255,26 @@ fn snapshots_arrive_with_the_content_or_never() {
 }
 
 #[test]
+fn a_failed_refresh_returns_the_names_of_obsolete_snapshots() {
+    let mut world = World::new();
+    world.made(volume(1, "data"));
+    world.taken(1, 1);
+    world.taken(1, 2);
+    let refresh = VolumeCommand::Begin { id: id(1), work: Work::Receive, snapshots: vec![], obsolete: vec![shot(1)] };
+    world.ok(Command::Volume(refresh));
+    let take_name = Command::Volume(VolumeCommand::UpdateSnapshot {
+        volume: id(1),
+        id: shot(2),
+        name: SnapshotName::new("s1").unwrap(),
+        description: String::new(),
+        expires_at: Timestamp::NEVER,
+    });
+    world.busy(take_name.clone(), "being refreshed");
+    world.ok(report(1, Report::Ended { job: 1, failed: Some("cut off".into()) }));
+    assert!(matches!(world.refused(take_name), Rejected::AlreadyExists { .. }));
+}
+
+#[test]
 fn a_snapshot_that_is_gone_does_not_come_back() {
     let mut world = World::new();
     world.made(CustomVolume { config: map(&[("size", "1GiB")]), ..volume(1, "data") });

@@ -53,6 +53,11 @@ pub(super) fn update(
         return Err(Rejected::Busy(format!("snapshot {} is not ready", found.name)));
     }
     if found.name != *name {
+        // If a refresh fails, the snapshots that it was going to remove need their names back. Custom volumes have such
+        // snapshots only from level 11.
+        if state.snapshots_of_volume(key.0).any(|snapshot| snapshot.stage == Stage::Former) {
+            return Err(Rejected::Busy("the storage volume is being refreshed".into()));
+        }
         check_name_free(state, key.0, name)?;
     }
     let found = find(state, key)?;
