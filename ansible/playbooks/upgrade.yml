@@ -12,7 +12,7 @@
       ansible.builtin.fail:
         msg: >-
           {{ basalt_name }} runs a build before 0.1.0. Upgrade the cluster to 0.1.0 first, with the collection of that version,
-          or upgrade all members at once by hand: see upgrade.md
+          or upgrade all members at once by hand: see /usr/share/doc/basalt/node/docs/upgrade.md
       when: preflight_agent.predates_0_1_0 | default(false)
 
 - name: Upgrade the members

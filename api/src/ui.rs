@@ -1,4 +1,4 @@
-//! Serves the web console at `/ui/`, from a directory that its build has written.
+//! Serves the web console and the manual at `/ui/`, from a directory that its build has written.
 //!
 //! Only the files in the directory's manifest are served, so a request never chooses a path. Nothing is kept in memory:
 //! a directory that is installed or upgraded later takes effect with the next request.
@@ -21,6 +21,8 @@ use crate::{gzip, reply};
 const ROOT: &str = "/ui/";
 /// The page for every path that names no file: the console reads the path itself.
 const INDEX: &str = "index.html";
+/// The page for every path of the manual that names no file.
+const MANUAL_INDEX: &str = "manual/index.html";
 /// Directory of the files whose names contain a hash of their contents.
 const HASHED: &str = "assets/";
 const HTML: &str = "text/html; charset=utf-8";
@@ -62,6 +64,7 @@ async fn page(directory: &Path, name: &str, gzip: bool) -> Response {
         Some(listed) => Some(listed.as_str()),
         // A page of the previous release requests this asset. The 404 makes that page offer a reload.
         None if name.starts_with(HASHED) => None,
+        None if Path::new(name).starts_with("manual") => Some(MANUAL_INDEX),
         None => Some(INDEX),
     };
     let found = match name {

@@ -53,6 +53,12 @@ fn the_overview_has_one_true_finding_for_each_cause() {
     web::run("findings", &Testbed::cluster(&Options::fake(1)).unwrap(), &[]).unwrap();
 }
 
+#[test]
+fn the_manual_is_served_and_each_link_to_it_works() {
+    require!(facility::testbed().or_else(facility::browser));
+    web::run("manual", &Testbed::cluster(&Options::fake(1)).unwrap(), &[]).unwrap();
+}
+
 /// The console adds up the space of each `disk` once.
 #[test]
 fn pools_on_one_file_system_report_one_disk() {

@@ -73,7 +73,10 @@ def memberships(hosts):
     for host in hosts:
         agent = host["agent"]
         if agent["state"] == "down":
-            remedy = "Start basaltd there, or see 'Joining again' and 'Using it again' in node/docs/maintenance.md"
+            remedy = (
+                "Start basaltd there, or see 'Joining again' and 'Using it again' in "
+                "/usr/share/doc/basalt/node/docs/maintenance.md"
+            )
             yield "%s has been a member, but %s. %s" % (host["host"], agent["error"], remedy)
         elif agent["state"] == "member":
             yield from differences(host, agent)

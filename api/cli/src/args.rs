@@ -13,12 +13,16 @@ use crate::output;
 
 /// Command-line client for Basalt, a clustered hypervisor
 #[derive(Debug, Parser)]
-#[command(name = "basalt", version, max_term_width = 100)]
+#[command(name = "basalt", version, max_term_width = 100, after_help = manual_hint())]
 pub(crate) struct Cli {
     #[command(flatten)]
     pub(crate) selection: Selection,
     #[command(subcommand)]
     pub(crate) command: Command,
+}
+
+fn manual_hint() -> String {
+    format!("Manual:\n  {}\n  https://MEMBER:8443/ui/manual/", basalt_types::manual::path("README.md"))
 }
 
 /// Hint for `--restricted`, an option of the LXD and Incus clients.

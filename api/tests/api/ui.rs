@@ -30,7 +30,8 @@ async fn send(router: &Router, method: Method, path: &str, headers: &[(&str, &st
 /// Writes a build whose files hold their own names.
 fn build(directory: &Path, script: &str) {
     std::fs::create_dir_all(directory.join("web/assets")).unwrap();
-    for name in ["index.html", script, &format!("{script}.gz"), "unlisted.txt", "../outside.txt"] {
+    std::fs::create_dir_all(directory.join("web/manual")).unwrap();
+    for name in ["index.html", "manual/index.html", script, &format!("{script}.gz"), "unlisted.txt", "../outside.txt"] {
         std::fs::write(directory.join("web").join(name), name).unwrap();
     }
     std::fs::write(directory.join("web/manifest.json"), json!({"files": ["index.html", script]}).to_string()).unwrap();
@@ -52,6 +53,9 @@ async fn only_the_files_of_the_current_manifest_are_served() {
         let headers = ["content-type", "cache-control", "referrer-policy"].map(|name| page.header(name));
         assert_eq!(headers, ["text/html; charset=utf-8", "no-cache", "no-referrer"]);
         assert!(page.header("content-security-policy").starts_with("default-src 'none'; script-src 'self';"));
+    }
+    for path in ["manual", "manual/", "manual/renamed.html", "manual/../unlisted.txt"] {
+        assert_eq!(get(&format!("/ui/{path}")).await.bytes, "manual/index.html", "{path}");
     }
     let script = get("/ui/assets/main-A.js").await;
     assert_eq!(script.bytes, "assets/main-A.js");

@@ -2,6 +2,7 @@
 
 use basalt_types::diagnosis::Finding;
 use basalt_types::doctor::{ERROR, NOTE, WARNING};
+use basalt_types::manual;
 
 use crate::host_checks::host::Host;
 
@@ -112,7 +113,10 @@ pub(crate) fn apparmor(host: &Host) -> Vec<Finding> {
     let denies_locks = has("network_v8") && !has("network/af_unix") && numbers(&host.facts.kernel_version) < vec![6, 2];
     let what = "this kernel's AppArmor denies locks on sockets: in containers, systemd cannot apply DynamicUser= and \
                 PrivateNetwork=";
-    let remedy = "boot Linux 6.2 or later, such as linux-image-amd64 of bookworm-backports: see containers.md";
+    let remedy = format!(
+        "boot Linux 6.2 or later, such as linux-image-amd64 of bookworm-backports: see {}",
+        manual::path("containers.md")
+    );
     Vec::from_iter(denies_locks.then(|| Finding::new(WARNING, "apparmor", what, remedy)))
 }
 

@@ -4,6 +4,7 @@ use std::ops::Range;
 
 use basalt_types::diagnosis::Finding;
 use basalt_types::doctor::{ERROR, NOTE, WARNING};
+use basalt_types::manual;
 
 use crate::host_checks::host::Host;
 
@@ -68,7 +69,10 @@ pub(crate) fn dns_port(host: &Host) -> Vec<Finding> {
     let sockets = host.read("proc/net/udp");
     let is_taken = sockets.lines().any(|line| line.split_whitespace().nth(1) == Some("00000000:0035"));
     let what = "a DNS server listens on all addresses, and can keep the dnsmasq of a bridge from starting";
-    let remedy = "find it with `ss -ulpn sport = 53`, and restrict it to the addresses of the host: see firewall.md";
+    let remedy = format!(
+        "find it with `ss -ulpn sport = 53`, and restrict it to the addresses of the host: see {}",
+        manual::path("firewall.md")
+    );
     Vec::from_iter(is_taken.then(|| Finding::new(WARNING, "dns", what, remedy)))
 }
 
@@ -86,8 +90,10 @@ pub(crate) fn firewalls(host: &Host) -> Vec<Finding> {
     let all = [("ufw", has_ufw), ("firewalld", host.has("run/firewalld")), ("Docker", host.has("run/docker.pid"))];
     let finding = |(name, _): (&str, bool)| {
         let what = format!("{name} is active, and by default drops the traffic of guests");
-        let remedy =
-            "see firewall.md; once there is a network, `basalt doctor` checks the rules and names the commands";
+        let remedy = format!(
+            "see {}; once there is a network, `basalt doctor` checks the rules and names the commands",
+            manual::path("firewall.md")
+        );
         Finding::new(NOTE, "firewall", what, remedy)
     };
     all.into_iter().filter(|(_, is_active)| *is_active).map(finding).collect()

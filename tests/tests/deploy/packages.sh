@@ -41,6 +41,7 @@ same "no_new_privs of a guest" 0 "$(on m1 "awk '/^NoNewPrivs/ { print \$2 }' /pr
 
 step "the agent serves the console of the package"
 on m1 'curl --silent --fail --insecure https://127.0.0.1:8443/ui/instances | cmp - /usr/share/basalt/web/index.html
+    curl --silent --fail --insecure https://127.0.0.1:8443/ui/manual/ | cmp - /usr/share/basalt/web/manual/index.html
     test -s /usr/share/doc/basalt-web/licenses.txt'
 
 step "a container has its own seccomp profile besides the filter of the unit"

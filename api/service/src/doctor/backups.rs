@@ -8,10 +8,11 @@ use basalt_port::clock;
 use basalt_scheduler::backup_due::{DueTimes, MONTH};
 use basalt_types::diagnosis::Finding;
 use basalt_types::doctor::{ERROR, NOTE, WARNING};
+use basalt_types::manual;
 
 pub(crate) fn check(state: &ClusterState, now: Timestamp) -> Vec<Finding> {
     if state.backup_targets.is_empty() {
-        let remedy = "create a backup target: see scheduled-backups.md";
+        let remedy = format!("create a backup target: see {}", manual::path("scheduled-backups.md"));
         let finding = Finding::new(NOTE, "backups", "no instance has scheduled backups", remedy);
         return state.ready_volumes().next().map(|_| finding).into_iter().collect();
     }

@@ -3,6 +3,7 @@
 use basalt_model::{ClusterState, Timestamp};
 use basalt_types::diagnosis::Finding;
 use basalt_types::doctor::{ERROR, WARNING};
+use basalt_types::manual;
 
 /// Seconds before its end from which a certificate is reported: 30 days.
 const EXPIRY_NOTICE_SECS: u64 = 30 * 86_400;
@@ -29,8 +30,11 @@ pub(crate) fn expiring(state: &ClusterState, now: Timestamp) -> Vec<Finding> {
     }
     for client in state.certificates.values() {
         let name = format!("the certificate of client {:?}", client.name);
-        let remedy = "let the client renew it (see security.md), or remove it with `basalt trust remove`";
-        found.extend(check(&client.certificate, &name, WARNING, remedy));
+        let remedy = format!(
+            "let the client renew it (see {}), or remove it with `basalt trust remove`",
+            manual::path("security.md")
+        );
+        found.extend(check(&client.certificate, &name, WARNING, &remedy));
     }
     found
 }

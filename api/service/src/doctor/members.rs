@@ -7,6 +7,7 @@ use basalt_model::port::Standing;
 use basalt_model::{ClusterState, NodeId, Timestamp};
 use basalt_types::diagnosis::Finding;
 use basalt_types::doctor::{Checkup, ERROR, Examined, NOTE, WARNING};
+use basalt_types::manual;
 
 /// Clock skews in microseconds that are reported as a warning and as an error. The second is one TOTP time step.
 const WARNING_SKEW: u64 = 1_000_000;
@@ -40,10 +41,13 @@ pub(crate) fn merge(state: &ClusterState, answers: &Answers, all: &mut Checkup) 
                 let guests = member.map(|member| describe_instances(state, member.id)).unwrap_or_default();
                 let what = format!("the member does not answer: {why}{guests}");
                 let remedy = if member.is_some_and(|member| state.is_fenced(member.id)) {
-                    "it is fenced: start its host again, or remove it with `basalt cluster remove --force`"
+                    "it is fenced: start its host again, or remove it with `basalt cluster remove --force`".to_owned()
                 } else {
-                    "on its host, run `systemctl status basaltd` and `basaltd --doctor`; if the agent runs, open its \
-                     cluster port: see firewall.md"
+                    format!(
+                        "on its host, run `systemctl status basaltd` and `basaltd --doctor`; if the agent runs, open \
+                         its cluster port: see {}",
+                        manual::path("firewall.md")
+                    )
                 };
                 all.findings.push(Finding::new(ERROR, "members", what, remedy).at(name));
             }
@@ -97,7 +101,8 @@ fn releases(state: &ClusterState) -> Option<Finding> {
     }
     let each = releases.iter().map(|((version, level), on)| format!("{version} (level {level}) on {}", on.join(", ")));
     let what = format!("the members run different releases: {}", each.collect::<Vec<_>>().join("; "));
-    let remedy = "finish the upgrade, as new features need it on all members: see upgrade.md";
+    let remedy =
+        format!("finish the upgrade, as new features need it on all members: see {}", manual::path("upgrade.md"));
     (releases.len() > 1).then(|| Finding::new(WARNING, "releases", what, remedy))
 }
 
@@ -122,8 +127,10 @@ fn ports(hosts: &BTreeMap<String, Examined>, answers: &Answers) -> Vec<Finding> 
             for (severity, port, why) in [(ERROR, "cluster", &link.cluster_error), (WARNING, "API", &link.api_error)] {
                 if !why.is_empty() {
                     let what = format!("cannot reach the {port} port of {to} at {why}");
-                    let remedy =
-                        format!("check that {to} runs, and open the port between all members: see firewall.md");
+                    let remedy = format!(
+                        "check that {to} runs, and open the port between all members: see {}",
+                        manual::path("firewall.md")
+                    );
                     found.push(Finding::new(severity, "ports", what, remedy).at(from));
                 }
             }
@@ -161,6 +168,9 @@ pub(crate) fn quorum(state: &ClusterState, standing: &Standing, answers: &Answer
         return (state.members.len() == 2).then(|| Finding::new(NOTE, "quorum", what, "add a third member"));
     };
     let voters = Vec::from_iter(voters).join(", ");
-    let remedy = format!("bring back a majority of the voters ({voters}); if it is lost for good, see state.md");
+    let remedy = format!(
+        "bring back a majority of the voters ({voters}); if it is lost for good, see {}",
+        manual::path("state.md")
+    );
     Some(Finding::new(ERROR, "quorum", what, remedy))
 }

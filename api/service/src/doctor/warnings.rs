@@ -8,24 +8,32 @@ use basalt_model::warning::{Cause, Kind, Status};
 use basalt_model::{ClusterState, ProjectName, Timestamp};
 use basalt_types::diagnosis::Finding;
 use basalt_types::doctor::{ERROR, NOTE, WARNING};
+use basalt_types::manual;
 
 use crate::doctor::members::{Answer, Answers};
 
-/// Checks with the types of warnings that they report, and what to do beyond what the message says.
-const CHECKS: &[(&str, &[Kind], &str)] = &[
-    ("members", &[Kind::OfflineMember], "see `basalt cluster list` and operate.md"),
-    ("quorum", &[Kind::LowVoters], "bring back the offline members, or replace them: see operate.md"),
-    ("pools", &[Kind::PoolUnavailable, Kind::PoolDegraded], "check the disks of the pool: see maintenance.md"),
-    ("pools", &[Kind::PoolFilling], "delete snapshots and images, move instances, or enlarge the pool: see pools.md"),
-    ("pools", &[Kind::UnknownVolumes], "run `basalt recover`"),
-    ("backups", &[Kind::BackupFailure], "remove the cause, then run `basalt backup run TARGET NAME`"),
-    ("backups", &[Kind::BackupUnusable], "remove the cause, then run `basalt backup verify TARGET NAME`"),
-    ("certificates", &[Kind::ExposedKey], "replace the key: see security.md"),
-    ("certificates", &[Kind::WebCertificate], "see web-address.md"),
-];
-
-/// The check and the remedy for all other types of warnings.
-const DEFAULT_CHECK: (&str, &str) = ("warnings", "remove the cause, or accept it: see `basalt warning list`");
+/// Returns the check that reports a type of warning, and what to do beyond what the message says.
+fn check_and_remedy(kind: Kind) -> (&'static str, String) {
+    match kind {
+        Kind::OfflineMember => ("members", format!("see `basalt cluster list` and {}", manual::path("operate.md"))),
+        Kind::LowVoters => {
+            ("quorum", format!("bring back the offline members, or replace them: see {}", manual::path("operate.md")))
+        }
+        Kind::PoolUnavailable | Kind::PoolDegraded => {
+            ("pools", format!("check the disks of the pool: see {}", manual::path("maintenance.md")))
+        }
+        Kind::PoolFilling => {
+            let steps = "delete snapshots and images, move instances, or enlarge the pool";
+            ("pools", format!("{steps}: see {}", manual::path("pools.md")))
+        }
+        Kind::UnknownVolumes => ("pools", "run `basalt recover`".into()),
+        Kind::BackupFailure => ("backups", "remove the cause, then run `basalt backup run TARGET NAME`".into()),
+        Kind::BackupUnusable => ("backups", "remove the cause, then run `basalt backup verify TARGET NAME`".into()),
+        Kind::ExposedKey => ("certificates", format!("replace the key: see {}", manual::path("security.md"))),
+        Kind::WebCertificate => ("certificates", format!("see {}", manual::path("web-address.md"))),
+        _ => ("warnings", "remove the cause, or accept it: see `basalt warning list`".into()),
+    }
+}
 
 pub(crate) fn open(state: &ClusterState, standing: &Standing, answers: &Answers, now: Timestamp) -> Vec<Finding> {
     // Without a quorum no warnings are recorded, so they are also derived from the state here.
@@ -44,8 +52,7 @@ pub(crate) fn open(state: &ClusterState, standing: &Standing, answers: &Answers,
             (_, "high") => ERROR,
             _ => WARNING,
         };
-        let known = CHECKS.iter().find(|(_, kinds, _)| kinds.contains(&cause.kind));
-        let (check, remedy) = known.map_or(DEFAULT_CHECK, |(check, _, remedy)| (*check, *remedy));
+        let (check, remedy) = check_and_remedy(cause.kind);
         let project = cause.project.as_ref().map(ProjectName::suffix).unwrap_or_default();
         let object = cause.entity.trim_start_matches("/1.0/");
         let what = format!("{} ({object}{project}): {message}", cause.kind.as_str());
