@@ -22,7 +22,8 @@ pub trait Stateful: Send + Sync {
     /// paused, and its disks match the memory until it is resumed. It may take at most `limit` bytes.
     ///
     /// # Errors
-    /// The guest keeps running, and no saved memory is left. [`Error::Unsupported`] if its memory cannot be saved.
+    /// The guest keeps running, and no saved memory is left. [`Error::Unsupported`] if its memory cannot be saved,
+    /// [`Error::OverLimit`] if it exceeds the limit.
     async fn save(&self, id: InstanceId, name: Uuid, limit: Option<u64>) -> Result<(), Error>;
 
     /// The name of the saved memory in an engine's directory, if there is any. The next start uses it.
