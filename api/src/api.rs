@@ -10,10 +10,8 @@ use basalt_watch::table::InstanceTable;
 use prometheus::Registry;
 
 use crate::body_buffer::Bodies;
-use crate::forward::Forwarder;
 use crate::metrics::ApiMetrics;
 use crate::metrics::protection::KnownCopies;
-use crate::peers::Peers;
 use crate::relay::Relay;
 use crate::stream::console::Consoles;
 use crate::stream::exec::Recordings;
@@ -24,7 +22,6 @@ pub struct Api {
     pub(crate) audit: Arc<basalt_audit::Log>,
     pub(crate) authenticator: basalt_auth::Authenticator,
     pub(crate) oidc: basalt_auth::oidc::Oidc,
-    pub(crate) forwarder: Forwarder,
     pub(crate) relay: Relay,
     pub(crate) consoles: Consoles,
     pub(crate) recordings: Recordings,
@@ -39,16 +36,14 @@ pub struct Api {
 
 impl Api {
     /// Builds the API, and starts its audit log. `registry` is part of `/1.0/metrics`, and gets the API's metrics.
-    pub fn new(tasks: Arc<TaskContext>, ports: Ports, peers: Arc<dyn Peers>, registry: Registry) -> Arc<Self> {
-        let relay = Relay::new(tasks.cluster.clone(), peers.clone(), tasks.events.clone(), tasks.spawner.clone());
-        let forwarder = Forwarder { tasks: tasks.clone(), peers };
+    pub fn new(tasks: Arc<TaskContext>, ports: Ports, registry: Registry) -> Arc<Self> {
+        let relay = Relay::new(tasks.cluster.clone(), ports.peers.clone(), tasks.events.clone(), tasks.spawner.clone());
         let history = Arc::new(Store::new(ports.state_dir.join("history")));
         Arc::new(Api {
             audit: basalt_audit::Log::start(tasks.clone(), ports.state_dir.join("audit")),
-            service: Service::new(tasks, ports, Box::new(forwarder.clone())),
+            service: Service::new(tasks, ports),
             authenticator: basalt_auth::Authenticator::default(),
             oidc: basalt_auth::oidc::Oidc::default(),
-            forwarder,
             relay,
             consoles: Consoles::default(),
             recordings: Recordings::default(),

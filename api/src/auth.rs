@@ -18,6 +18,7 @@ use basalt_auth::{login, token as api_token};
 use basalt_model::StateView;
 use basalt_runtime::block_in_place;
 use basalt_service::identity::{Identity, PeerCertificate, Protocol, Trust, check_certificate, granted, seen};
+use basalt_service::members::FORWARDED;
 use basalt_service::token;
 use http::HeaderMap;
 use http::header::AUTHORIZATION;
@@ -25,7 +26,6 @@ use http::request::Parts;
 
 use crate::api::Api;
 use crate::error::Error;
-use crate::forward::FORWARDED;
 use crate::route::{Access, Need};
 
 /// Source of a request, set by the listener as a request extension.

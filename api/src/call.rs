@@ -177,13 +177,13 @@ impl HttpCall {
 
     /// Forwards the request to `node` with the caller's identity.
     pub(crate) async fn forward(&self, node: NodeId) -> Reply {
-        self.api.forwarder.send(&self.who, node, self.request.take()?).await
+        self.api.forward(&self.who, node, self.request.take()?).await
     }
 
     /// Forwards a request that reads an operation. The response may say that the operation has ended, so its result must
     /// be visible here.
     pub(crate) async fn forward_to_operation(&self, node: NodeId) -> Reply {
-        self.api.forwarder.send_and_catch_up(&self.who, node, self.request.take()?).await
+        self.api.forward_and_catch_up(&self.who, node, self.request.take()?).await
     }
 
     /// Returns a query parameter; an empty one counts as absent.

@@ -87,7 +87,7 @@ where
     let who = request.extensions().get::<Identity>().cloned().ok_or(Error::NotTrusted)?;
     let standing = api.tasks.cluster.standing();
     if let Some(leader) = standing.leader.filter(|leader| *leader != standing.me && !who.from_member) {
-        return api.forwarder.send(&who, leader, request).await;
+        return api.forward(&who, leader, request).await;
     }
     let _lock = api.locks.take(collection.to_owned()).await?;
     next(request).await

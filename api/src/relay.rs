@@ -11,13 +11,14 @@
 //! Between events, members send the version of the state that they have applied. The events that follow are passed on
 //! once this member has applied that version too, so a client can read a change here as soon as it gets the event.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use axum::body::{Body, Bytes};
 use basalt_model::{Cluster, NodeId, StateView, Version};
+use basalt_port::peers::Peers;
 use basalt_service::Spawner;
 use basalt_service::event::EventHub;
 use futures_util::StreamExt;
@@ -32,7 +33,6 @@ use tokio_tungstenite::tungstenite::protocol::Role;
 use tokio_util::sync::CancellationToken;
 
 use crate::applied;
-use crate::peers::Peers;
 
 /// Parameter that also requests the ends of recent operations. Clients of a member that was cut off may wait for them.
 pub(crate) const MISSED: &str = "missed";
@@ -120,9 +120,8 @@ impl Relay {
         listening
     }
 
-    fn others(&self, view: &StateView) -> BTreeSet<NodeId> {
-        let me = self.0.cluster.standing().me;
-        view.members.keys().copied().filter(|id| *id != me && view.online(*id)).collect()
+    fn others(&self, view: &StateView) -> Vec<NodeId> {
+        view.online_members_except(self.0.cluster.standing().me)
     }
 
     /// Starts and stops subscriptions as members and listeners change.

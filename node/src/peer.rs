@@ -20,19 +20,49 @@ mod upgrade;
 pub mod vms;
 pub mod volumes;
 
-/// Routes of the cluster port, in addition to those of Raft and the API.
-pub const HEARTBEAT: &str = "/internal/heartbeat";
-pub const HISTORY: &str = "/internal/history";
-pub const LIVE: &str = "/internal/live";
-pub const VMS: &str = "/internal/machines";
-pub const IMAGES: &str = "/internal/images";
-pub const VOLUMES: &str = "/internal/volumes";
-pub const STANDBYS: &str = "/internal/standbys";
-pub const STANDBY_STATES: &str = "/internal/standbys/states";
-pub const STREAMS: &str = "/internal/streams";
-pub const TRAFFIC: &str = "/internal/traffic";
-pub const TRANSFERS: &str = "/internal/transfers";
-pub const ROUNDS: &str = "/internal/rounds";
-pub const BACKUP_TARGETS: &str = "/internal/vaults";
+use std::fmt::Display;
+
+// Routes of the cluster port, in addition to those of Raft and the API. Members of the previous release call them too.
+const BACKUP_TARGET: &str = "/internal/vaults/{target}";
+const HEARTBEAT: &str = "/internal/heartbeat";
+const HISTORY: &str = "/internal/history/{id}";
+const IMAGE_FILE: &str = "/internal/images/{fingerprint}/{part}";
+const LIVE: &str = "/internal/live";
+const ROUNDS: &str = "/internal/rounds";
+const STANDBYS: &str = "/internal/standbys";
+const STANDBY_STATES: &str = "/internal/standbys/states";
+const STREAMS: &str = "/internal/streams";
+const TRAFFIC: &str = "/internal/traffic/{month}";
+const TRANSFERS: &str = "/internal/transfers";
+const VM_DESCRIPTION: &str = "/internal/machines/{id}/{epoch}";
+const VM_HARDWARE: &str = "/internal/machines/{id}/{epoch}/hardware";
+const VM_LINE: &str = "/internal/machines/{id}/{epoch}/{line}";
+const VOLUME_COPY: &str = "/internal/volumes/{id}/copy/{pool}";
+const VOLUME_ESTIMATE: &str = "/internal/volumes/{id}/estimate/{to}/{pool}";
+const VOLUME_LEAST_SIZE: &str = "/internal/volumes/{id}/least-size";
+const VOLUME_USAGE: &str = "/internal/volumes/{id}/usage";
 /// Route of the public port.
-pub const JOIN: &str = "/internal/join";
+const JOIN: &str = "/internal/join";
+
+/// Returns the path of `route`, with its parameters replaced by `values` in order.
+fn path_of(route: &str, values: &[&dyn Display]) -> String {
+    let mut values = values.iter();
+    let fill = |segment: &str| {
+        if segment.starts_with('{') {
+            values.next().expect("each parameter of the route has a value").to_string()
+        } else {
+            segment.to_owned()
+        }
+    };
+    route.split('/').map(fill).collect::<Vec<_>>().join("/")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn values_replace_the_parameters_of_a_route_in_order() {
+        assert_eq!(path_of(VOLUME_ESTIMATE, &[&"v1", &2, &"tank"]), "/internal/volumes/v1/estimate/2/tank");
+    }
+}

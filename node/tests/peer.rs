@@ -9,7 +9,6 @@ use async_trait::async_trait;
 use axum::Router;
 use axum::body::Body;
 use axum::routing::get;
-use basalt_api::peers::Peers;
 use basalt_api::serve::Limits;
 use basalt_model::command::{Init, MemberCommand};
 use basalt_model::member::Health;
@@ -18,6 +17,7 @@ use basalt_model::{Command, Epoch, MemberName, NodeId, Timestamp, VolumeId, test
 use basalt_node::peer::client::PeerClient;
 use basalt_node::peer::streams;
 use basalt_node::peer::volumes::PeerVolumes;
+use basalt_port::peers::Peers;
 use basalt_raft::testing::LocalCluster;
 use basalt_raft::{NodeIdentity, pki, tls};
 use basalt_runtime::{OnExit, Shutdown, Supervisor};
@@ -90,9 +90,9 @@ fn silent() -> Router {
 #[tokio::test]
 async fn an_answer_that_does_not_come_in_time_is_an_error() {
     let bed = Bed::new(silent()).await;
-    let answer = bed.client.get_json::<String>(PEER, "/silent", Duration::from_millis(200)).await;
+    let answer = bed.client.ask::<String>(PEER, "/silent", Duration::from_millis(200)).await;
     assert!(answer.unwrap_err().to_string().ends_with("did not answer in time"));
-    let answer = bed.client.get_json::<String>(PEER, "/unknown", Duration::from_secs(10)).await;
+    let answer = bed.client.ask::<String>(PEER, "/unknown", Duration::from_secs(10)).await;
     assert!(answer.unwrap_err().to_string().contains("404"));
 }
 

@@ -15,9 +15,10 @@ mod instance;
 mod pool;
 mod profile;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use axum::http::StatusCode;
 use basalt_model::keys::bridge;
 use basalt_model::keys::member::CORE_DNS_ADDRESS;
 use basalt_model::member::Member;
@@ -31,7 +32,7 @@ use tokio::time::{sleep, timeout};
 
 use crate::call::Call;
 use crate::error::Error;
-use crate::members::{Answer, Errors};
+use crate::members;
 use crate::outcome::{self, Outcome};
 use crate::service::Service;
 
@@ -47,6 +48,12 @@ const READINESS_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Interval at which a waiting response checks whether the leader has changed.
 const LEADER_POLL_INTERVAL: Duration = Duration::from_millis(200);
+
+/// Errors of a member, by network key or instance id in text form.
+type Errors = BTreeMap<String, String>;
+
+/// A member's answer: the error says why it has not applied the change yet.
+type Answer = Result<Errors, String>;
 
 /// Members that have not applied a change yet, each with the reason.
 #[derive(Debug, Default)]
@@ -304,9 +311,13 @@ impl Call {
     async fn wait_for_member(&self, node: NodeId, part: HostPart, version: Version) -> Option<Answer> {
         let waited = async {
             if node == self.me() {
-                Ok(self.applied_here(part, version).await)
-            } else {
-                self.members.applied(&self.who, node, part, version).await
+                return Ok(self.applied_here(part, version).await);
+            }
+            let path = format!("/1.0/applied/{}/{}", part.as_str(), version.0);
+            match self.get_from_member(node, &path).await? {
+                (status, bytes) if status.is_success() => members::metadata(&bytes).map(Ok),
+                (StatusCode::SERVICE_UNAVAILABLE, bytes) => Ok(Err(members::envelope::<Errors>(&bytes)?.error)),
+                (status, _) => Err(members::unexpected_status(status)),
             }
         };
         match timeout(limit(part), waited).await {

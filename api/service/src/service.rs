@@ -13,13 +13,13 @@ use basalt_port::files::Files;
 use basalt_port::https::Https;
 use basalt_port::migration::Migrations;
 use basalt_port::parts::ImageParts;
+use basalt_port::peers::Peers;
 use basalt_port::volumes::Volumes;
 use basalt_port::{Guests, Membership, Telemetry};
 use basalt_types::operation::Operation;
 
 use crate::context::TaskContext;
 use crate::error::Error;
-use crate::members::Members;
 use crate::object_lock::Locks;
 use crate::operation::{Handle, New};
 use crate::outcome::Metadata;
@@ -42,6 +42,7 @@ pub struct Ports {
     pub doctor: Arc<dyn Doctor>,
     pub membership: Arc<dyn Membership>,
     pub https: Arc<dyn Https>,
+    pub peers: Arc<dyn Peers>,
     /// Basalt's version.
     pub version: String,
     /// Address that the public API listens on.
@@ -58,12 +59,11 @@ pub struct Service {
     pub ports: Ports,
     pub secrets: Secrets,
     pub locks: Locks,
-    pub(crate) members: Box<dyn Members>,
 }
 
 impl Service {
-    pub fn new(tasks: Arc<TaskContext>, ports: Ports, members: Box<dyn Members>) -> Arc<Self> {
-        Arc::new(Service { tasks, ports, secrets: Secrets::default(), locks: Locks::default(), members })
+    pub fn new(tasks: Arc<TaskContext>, ports: Ports) -> Arc<Self> {
+        Arc::new(Service { tasks, ports, secrets: Secrets::default(), locks: Locks::default() })
     }
 
     /// Returns the state as this member knows it now.

@@ -3,12 +3,12 @@
 use basalt_audit::read::{Cursor, Part, Query, Reader, merge};
 use basalt_audit::request::caller;
 use basalt_model::member::Member;
+use basalt_service::members::metadata;
 use basalt_types::audit::{Missing, Page};
 use futures_util::future::join_all;
 
 use crate::call::HttpCall;
 use crate::error::Error;
-use crate::forward;
 use crate::reply::{self, Reply};
 use crate::route::{Access, Need, Parameter, Route};
 
@@ -53,7 +53,7 @@ async fn part(call: &HttpCall, member: &Member, url: &str, query: &Query, cursor
     if member.id == call.me() {
         call.api.audit.read(query.clone(), cursor).await
     } else if call.view.online(member.id) {
-        forward::metadata(&call.api.forwarder.ask(&call.who, member.id, url).await?)
+        metadata(&call.ask_member(member.id, url).await?)
     } else {
         Err(Error::Unavailable("it is offline".into()))
     }

@@ -8,13 +8,13 @@ use basalt_model::member::Member;
 use basalt_port::clock;
 use basalt_port::doctor::NETWORKS_CHECK;
 use basalt_service::doctor::{Answer, Answers, bundle};
+use basalt_service::members::metadata;
 use basalt_types::doctor::{Bundle, Checkup, Examined};
 use futures_util::future::{join, join_all};
 use http::StatusCode;
 
 use crate::call::HttpCall;
 use crate::error::Error;
-use crate::forward;
 use crate::reply::{self, Reply};
 use crate::route::{Access, Need, Route};
 
@@ -123,10 +123,10 @@ async fn own(call: &HttpCall, path: &str) -> Bundle {
 /// Requests `path` from a member, even an offline one: without a quorum, the recorded health is not updated.
 async fn ask(call: &HttpCall, member: &Member, path: &str) -> Result<Bundle, Error> {
     let late = |_| Error::Unavailable(format!("no response within {} s", PEER_DEADLINE.as_secs()));
-    let asked = call.api.forwarder.get(&call.who, member.id, path);
+    let asked = call.get_from_member(member.id, path);
     match tokio::time::timeout(PEER_DEADLINE, asked).await.map_err(late)?? {
-        (StatusCode::OK, bytes) if path == BUNDLE => forward::metadata(&bytes),
-        (StatusCode::OK, bytes) => Ok(Bundle { checkup: forward::metadata(&bytes)?, ..Bundle::default() }),
+        (StatusCode::OK, bytes) if path == BUNDLE => metadata(&bytes),
+        (StatusCode::OK, bytes) => Ok(Bundle { checkup: metadata(&bytes)?, ..Bundle::default() }),
         (status, _) => Err(Error::Unavailable(format!("it returned {status}"))),
     }
 }

@@ -9,6 +9,7 @@ use basalt_model::identity::Token;
 use basalt_model::{NodeId, TokenId};
 use basalt_port::clock;
 use basalt_service::load::shown_operation;
+use basalt_service::members::metadata;
 use basalt_service::operation::{Handle, owner};
 use basalt_service::token_operation::{revoke, token_operation};
 use basalt_types::operation::Operation;
@@ -80,7 +81,7 @@ async fn list(call: HttpCall) -> Reply {
                 call.view.tokens.values().filter(|t| !t.expired(clock::now())).map(|t| token_operation(&call, t, None)),
             );
         }
-        all.extend(of_others(&call).await);
+        all.extend(of_others(&call).await?);
     }
     all.sort_by(|a, b| a.created_at.cmp(&b.created_at));
     let mut by_status: BTreeMap<String, Vec<Value>> = BTreeMap::new();
@@ -96,26 +97,15 @@ async fn list(call: HttpCall) -> Reply {
 }
 
 /// Returns the operations of the other members that can be reached.
-async fn of_others(call: &HttpCall) -> Vec<Operation> {
-    let me = call.me();
-    let others = call.view.members.keys().copied().filter(|id| *id != me && call.view.online(*id));
-    let asked = others.map(|node| async move {
-        of_member(call, node).await.unwrap_or_else(|error| {
-            tracing::warn!(%node, %error, "cannot list the operations of a member");
-            Vec::new()
-        })
-    });
-    futures_util::future::join_all(asked).await.into_iter().flatten().collect()
-}
-
-async fn of_member(call: &HttpCall, node: NodeId) -> Result<Vec<Operation>, Error> {
+async fn of_others(call: &HttpCall) -> Result<Vec<Operation>, Error> {
     let scope = match (call.flag("all-projects"), call.query("project")) {
         (true, _) => "&all-projects=true".to_owned(),
         (false, Some(_)) => format!("&project={}", call.project()?),
         (false, None) => String::new(),
     };
-    let bytes = call.api.forwarder.ask(&call.who, node, &format!("/1.0/operations?recursion=1{scope}")).await?;
-    Ok(crate::forward::metadata::<BTreeMap<String, Vec<Operation>>>(&bytes)?.into_values().flatten().collect())
+    let path = format!("/1.0/operations?recursion=1{scope}");
+    let answers = call.ask_other_members(|_| Some(path.clone()), metadata::<BTreeMap<String, Vec<Operation>>>).await;
+    Ok(answers.into_iter().flat_map(BTreeMap::into_values).flatten().collect())
 }
 
 /// Location of an operation.

@@ -13,7 +13,6 @@ use async_trait::async_trait;
 use axum::Router;
 use axum::body::Body;
 use basalt_api::Origin;
-use basalt_api::peers::Peers;
 use basalt_model::command::{ClusterCommand, Init, MemberCommand};
 use basalt_model::image::{Format, Image};
 use basalt_model::instance::Kind;
@@ -29,6 +28,7 @@ use basalt_port::files::{
 };
 use basalt_port::image::{ImageFacts, ImageFiles, ImageUpload, Images, Publish};
 use basalt_port::parts::ImageParts;
+use basalt_port::peers::Peers;
 use basalt_port::remote::{Notify, Offer, PushTarget, RemoteImage, Remotes};
 use basalt_port::transfer::{Rounds, Transfer, Transfers};
 use basalt_port::{Bootstrap, HostFacts, HostPart, JoinTicket, LiveState, Membership, PortError, Telemetry, secret};
@@ -181,10 +181,6 @@ impl Telemetry for FakeTelemetry {
 
     async fn standby_copies(&self) -> BTreeMap<InstanceId, Vec<(NodeId, u64)>> {
         self.4.lock().clone()
-    }
-
-    async fn standby_ages(&self) -> BTreeMap<InstanceId, u64> {
-        BTreeMap::new()
     }
 
     async fn traffic(&self) -> basalt_port::Traffic {

@@ -195,7 +195,7 @@ async fn history_follows_an_instance_and_is_deleted_with_it() {
     let [mut first, mut second] = [0, 1].map(|at| {
         let api = &world.nodes[at].api;
         let stores = world.nodes.iter().map(|node| node.api.history()).collect();
-        Recorder::new(api.service(), api.history(), Box::new(Stores(stores)))
+        Recorder::new(api.service(), api.history(), Arc::new(Stores(stores)))
     });
     let read = async |path: &str| serde_json::from_value::<History>(client.get(path).await.ok()).unwrap();
     let known = |values: &[Option<f32>]| values.iter().flatten().copied().collect::<Vec<_>>();

@@ -10,6 +10,7 @@ use std::sync::{Arc, OnceLock};
 use async_trait::async_trait;
 use basalt_agent::network::zones::ZoneSource;
 use basalt_agent::{Agent, Networks, Samples};
+use basalt_controller::failover::StandbyAges;
 use basalt_controller::health::Heartbeats;
 use basalt_controller::network::Written;
 use basalt_controller::traffic::TrafficSums;
@@ -62,10 +63,6 @@ impl Telemetry for NodeTelemetry {
 
     async fn standby_copies(&self) -> BTreeMap<InstanceId, Vec<(NodeId, u64)>> {
         self.standbys.copies().await
-    }
-
-    async fn standby_ages(&self) -> BTreeMap<InstanceId, u64> {
-        self.standbys.ages().await
     }
 
     async fn traffic(&self) -> Traffic {

@@ -21,6 +21,7 @@ use http::{Method, Request, StatusCode};
 use serde::{Deserialize, Serialize};
 
 use super::client::{PeerClient, cause};
+use super::{BACKUP_TARGET, path_of};
 
 /// Time limit for one request.
 const TIMEOUT: Duration = Duration::from_secs(300);
@@ -62,9 +63,7 @@ pub fn routes(cluster: Arc<dyn Cluster>) -> Router {
         };
         done.unwrap_or_else(|error| refusal(&error))
     }
-    Router::new()
-        .route(&format!("{}/{{target}}", super::BACKUP_TARGETS), get(serve).put(serve).delete(serve))
-        .with_state(cluster)
+    Router::new().route(BACKUP_TARGET, get(serve).put(serve).delete(serve)).with_state(cluster)
 }
 
 /// Returns the directory of a target on this member.
@@ -102,7 +101,7 @@ pub(crate) struct PeerDirectory {
 impl PeerDirectory {
     async fn call(&self, method: Method, name: &str, directory: bool, body: Bytes) -> Result<Bytes, Error> {
         // Names consist of letters, digits, dots, hyphens and slashes.
-        let path = format!("{}/{}?name={name}&folder={directory}", super::BACKUP_TARGETS, self.backup_target);
+        let path = path_of(BACKUP_TARGET, &[&self.backup_target]) + &format!("?name={name}&folder={directory}");
         let request = Request::builder().method(method).uri(path).body(Body::from(body));
         let request = request.map_err(|error| self.transfer_error(error.to_string()))?;
         let exchange = async {

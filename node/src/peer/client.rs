@@ -11,12 +11,15 @@ use std::time::Duration;
 use arc_swap::ArcSwapOption;
 use async_trait::async_trait;
 use axum::body::Body;
-use basalt_api::peers::Peers;
 use basalt_model::{Cluster, MemberName, NodeId};
 use basalt_port::PortError;
+use basalt_port::peers::Peers;
 use basalt_raft::tls::Handshakes;
 use basalt_remote::https;
 use basalt_runtime::{OnExit, Supervisor, chain};
+use bytes::Bytes;
+use futures_util::StreamExt;
+use futures_util::stream::FuturesUnordered;
 use http::header::{CONNECTION, CONTENT_TYPE, HOST, HeaderName, TRANSFER_ENCODING, UPGRADE};
 use http::{HeaderValue, Request, Response, StatusCode};
 use hyper::body::Incoming;
@@ -35,7 +38,7 @@ const MAX_RESPONSE_SIZE: usize = 64 << 20;
 /// Sends requests to other members.
 #[derive(Debug)]
 pub struct PeerClient {
-    cluster: Arc<dyn Cluster>,
+    pub(super) cluster: Arc<dyn Cluster>,
     supervisor: Supervisor,
     /// `None` until this node has an identity.
     tls: ArcSwapOption<rustls::ClientConfig>,
@@ -125,37 +128,67 @@ impl PeerClient {
         }
     }
 
-    /// Sends `body` as JSON and returns the head of the answer; the answer's body streams.
-    pub async fn post<T: Serialize + Sync>(
+    /// Sends `body` as JSON, and reads an answer of any status.
+    pub(crate) async fn post<T: Serialize + Sync>(
         &self,
         node: NodeId,
         path: &str,
         body: &T,
-    ) -> Result<Response<Incoming>, PortError> {
-        self.send(node, post_json(path, body)?).await
+        max_size: usize,
+    ) -> Result<Response<Bytes>, PortError> {
+        read(self.send(node, post_json(path, body)?).await?, max_size).await
     }
 
-    /// Sends a GET and returns the head of the answer; the answer's body streams.
-    pub async fn get(&self, node: NodeId, path: &str) -> Result<Response<Incoming>, PortError> {
+    /// Sends a GET, and reads an answer of any status.
+    pub(super) async fn get(&self, node: NodeId, path: &str, max_size: usize) -> Result<Response<Bytes>, PortError> {
         let request = Request::get(path).body(Body::empty()).map_err(|e| PortError::Internal(e.to_string()))?;
-        self.send(node, request).await
+        read(self.send(node, request).await?, max_size).await
     }
 
     /// Sends a GET and parses the JSON answer; takes at most `deadline`.
-    pub async fn get_json<T: DeserializeOwned>(
+    pub async fn ask<T: DeserializeOwned>(&self, node: NodeId, path: &str, deadline: Duration) -> Result<T, PortError> {
+        let late = |_| PortError::Unavailable(format!("member {node} did not answer in time"));
+        let answer = tokio::time::timeout(deadline, self.get(node, path, MAX_RESPONSE_SIZE)).await.map_err(late)??;
+        if !answer.status().is_success() {
+            return Err(PortError::Unavailable(format!("member {node} answered {}", answer.status())));
+        }
+        parse(&answer)
+    }
+
+    /// Asks all other members that are online and selected, in parallel. Passes each answer to `receive` as it arrives,
+    /// and skips the members that give none within `deadline`.
+    pub(super) async fn ask_others<T: DeserializeOwned>(
         &self,
-        node: NodeId,
         path: &str,
         deadline: Duration,
-    ) -> Result<T, PortError> {
-        let exchange = async {
-            let answer = check_success(node, self.get(node, path).await?)?;
-            let body = axum::body::to_bytes(Body::new(answer.into_body()), MAX_RESPONSE_SIZE).await;
-            let body = body.map_err(|e| PortError::Unavailable(chain(&e)))?;
-            serde_json::from_slice(&body).map_err(|e| PortError::Internal(e.to_string()))
-        };
-        tokio::time::timeout(deadline, exchange).await.map_err(|_| timeout_error(node))?
+        is_selected: impl Fn(NodeId) -> bool,
+        mut receive: impl FnMut(NodeId, T),
+    ) {
+        let mut answers = FuturesUnordered::new();
+        for node in self.cluster.view().online_members_except(self.cluster.standing().me) {
+            if is_selected(node) {
+                answers.push(async move { (node, self.ask::<T>(node, path, deadline).await) });
+            }
+        }
+        while let Some((node, answer)) = answers.next().await {
+            match answer {
+                Ok(answer) => receive(node, answer),
+                Err(error) => tracing::debug!(%node, path, %error, "skipping a member that gave no answer"),
+            }
+        }
     }
+}
+
+/// Reads the body of an answer, which may have at most `max_size` bytes.
+pub(super) async fn read(answer: Response<Incoming>, max_size: usize) -> Result<Response<Bytes>, PortError> {
+    let (head, body) = answer.into_parts();
+    let body = axum::body::to_bytes(Body::new(body), max_size).await;
+    Ok(Response::from_parts(head, body.map_err(|error| PortError::Unavailable(chain(&error)))?))
+}
+
+/// Parses the body of an answer as JSON.
+pub(crate) fn parse<T: DeserializeOwned>(answer: &Response<Bytes>) -> Result<T, PortError> {
+    serde_json::from_slice(answer.body()).map_err(|error| PortError::Internal(error.to_string()))
 }
 
 /// Builds a POST of `body` as JSON.
@@ -178,18 +211,6 @@ pub(super) fn cause(error: &(dyn std::error::Error + 'static)) -> String {
 
 fn unreachable(name: &MemberName, why: &str) -> PortError {
     PortError::Unavailable(format!("member {name} cannot be reached: {why}"))
-}
-
-fn check_success(node: NodeId, answer: Response<Incoming>) -> Result<Response<Incoming>, PortError> {
-    if answer.status().is_success() {
-        Ok(answer)
-    } else {
-        Err(PortError::Unavailable(format!("member {node} answered {}", answer.status())))
-    }
-}
-
-fn timeout_error(node: NodeId) -> PortError {
-    PortError::Unavailable(format!("member {node} did not answer in time"))
 }
 
 /// Removes headers that apply to a single connection. `Upgrade` and its `Connection` stay if the request is an upgrade.

@@ -11,9 +11,9 @@ use basalt_pools::standby_copies::Moment;
 use basalt_runtime::clock::Clock;
 use basalt_transfer::volume::{StandbyCopy, VolumeSender};
 
-use super::VOLUMES;
 use super::client::PeerClient;
 use super::volumes::MEASURE_TIMEOUT;
+use super::{VOLUME_COPY, VOLUME_ESTIMATE, VOLUME_LEAST_SIZE, path_of};
 
 /// Time limit for the description of a standby copy.
 const DEADLINE: Duration = Duration::from_secs(5);
@@ -46,9 +46,9 @@ pub fn routes(estimates: Estimates) -> Router {
         Json(estimates.local_least_size(id).await)
     }
     Router::new()
-        .route(&format!("{VOLUMES}/{{id}}/least-size"), get(least_size))
-        .route(&format!("{VOLUMES}/{{id}}/estimate/{{to}}/{{pool}}"), get(estimate))
-        .route(&format!("{VOLUMES}/{{id}}/copy/{{pool}}"), get(copy))
+        .route(VOLUME_LEAST_SIZE, get(least_size))
+        .route(VOLUME_ESTIMATE, get(estimate))
+        .route(VOLUME_COPY, get(copy))
         .with_state(estimates)
 }
 
@@ -59,10 +59,8 @@ impl Estimates {
         if owner == self.sender.cluster.standing().me {
             return self.local(id, to, pool).await;
         }
-        self.peers
-            .get_json(owner, &format!("{VOLUMES}/{id}/estimate/{to}/{pool}"), MEASURE_TIMEOUT)
-            .await
-            .unwrap_or(None)
+        let path = path_of(VOLUME_ESTIMATE, &[&id, &to, pool]);
+        self.peers.ask(owner, &path, MEASURE_TIMEOUT).await.unwrap_or(None)
     }
 
     /// Returns the smallest size that the root disk of any instance can get. `None` if its owner does not answer.
@@ -71,7 +69,8 @@ impl Estimates {
         if owner == self.sender.cluster.standing().me {
             return self.local_least_size(id).await;
         }
-        self.peers.get_json(owner, &format!("{VOLUMES}/{id}/least-size"), MEASURE_TIMEOUT).await.unwrap_or(None)
+        let path = path_of(VOLUME_LEAST_SIZE, &[&id]);
+        self.peers.ask(owner, &path, MEASURE_TIMEOUT).await.unwrap_or(None)
     }
 
     async fn local_least_size(&self, id: VolumeId) -> Option<u64> {
@@ -84,7 +83,8 @@ impl Estimates {
 
     async fn local(&self, id: VolumeId, to: NodeId, pool: &PoolName) -> Option<u64> {
         let copy = if self.sender.cluster.view().is_copied_to(to, id) {
-            self.peers.get_json(to, &format!("{VOLUMES}/{id}/copy/{pool}"), DEADLINE).await.unwrap_or(None)
+            let path = path_of(VOLUME_COPY, &[&id, pool]);
+            self.peers.ask(to, &path, DEADLINE).await.unwrap_or(None)
         } else {
             None
         };

@@ -11,7 +11,6 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use axum::body::Body;
 use axum::extract::{Extension, State};
 use axum::response::{IntoResponse, Response};
 use axum::routing::post;
@@ -24,12 +23,12 @@ use basalt_model::port::Load;
 use basalt_model::{Cluster, NodeId};
 use basalt_pools::space::PoolSpace;
 use basalt_port::PortError;
-use basalt_runtime::{Shutdown, chain, host_info};
+use basalt_runtime::{Shutdown, host_info};
 use http::StatusCode;
 use serde::{Deserialize, Serialize};
 use tokio::time::timeout;
 
-use super::client::{Connection, PeerClient, post_json};
+use super::client::{Connection, PeerClient, parse, post_json, read};
 
 /// Longest time that the leader may take to answer, and pause before the next attempt after a failure or without a lease.
 const TIMEOUT: Duration = Duration::from_secs(2);
@@ -156,18 +155,17 @@ async fn send_heartbeat(
         Some(connection) => connection,
         None => peers.connect(leader).await?,
     };
-    let (head, body) = peers.send_over(&mut connection, post_json(super::HEARTBEAT, beat)?).await?.into_parts();
-    let body = axum::body::to_bytes(Body::new(body), MAX_RESPONSE_SIZE).await;
-    let body = body.map_err(|error| PortError::Unavailable(chain(&error)))?;
+    let answer = peers.send_over(&mut connection, post_json(super::HEARTBEAT, beat)?).await?;
+    let answer = read(answer, MAX_RESPONSE_SIZE).await?;
     // Drop a refused connection: its certificate may have been replaced since it was opened.
-    if head.status != StatusCode::FORBIDDEN {
+    if answer.status() != StatusCode::FORBIDDEN {
         *kept = Some(connection);
     }
-    if head.status != StatusCode::OK {
+    if answer.status() != StatusCode::OK {
         // A new leader grants no leases at first.
         return Ok(None);
     }
-    serde_json::from_slice(&body).map(Some).map_err(|error| PortError::Internal(error.to_string()))
+    parse(&answer).map(Some)
 }
 
 /// Returns the leader's routes. The caller's identity comes from its certificate, never from the body.

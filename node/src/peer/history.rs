@@ -13,6 +13,7 @@ use basalt_watch::history::{PreviousOwners, Store};
 use http::StatusCode;
 
 use super::client::PeerClient;
+use super::{HISTORY, path_of};
 
 /// Time limit for an answer. The next sample must not be missed.
 const DEADLINE: Duration = Duration::from_secs(5);
@@ -24,16 +25,13 @@ pub fn routes(store: Arc<Store>) -> Router {
         let bytes = tokio::task::spawn_blocking(move || store.export(id)).await;
         bytes.map(Json).map_err(|_| StatusCode::INTERNAL_SERVER_ERROR)
     }
-    Router::new().route(&format!("{}/{{id}}", super::HISTORY), get(export)).with_state(store)
+    Router::new().route(HISTORY, get(export)).with_state(store)
 }
 
-/// Fetches usage history from other members.
-#[derive(Debug)]
-pub struct PeerHistory(pub Arc<PeerClient>);
-
 #[async_trait]
-impl PreviousOwners for PeerHistory {
+impl PreviousOwners for PeerClient {
     async fn history(&self, node: NodeId, id: InstanceId) -> Result<Vec<u8>, PortError> {
-        self.0.get_json(node, &format!("{}/{id}", super::HISTORY), DEADLINE).await
+        let path = path_of(HISTORY, &[&id]);
+        self.ask(node, &path, DEADLINE).await
     }
 }

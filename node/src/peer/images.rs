@@ -1,6 +1,5 @@
 //! Image file transfer between members: streamed, hashed on receipt, stored only if the hash matches.
 
-use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
@@ -14,10 +13,11 @@ use basalt_model::{Fingerprint, NodeId};
 use basalt_pools::image_cache::Fetch;
 use basalt_storage::image::{ImageStore, Import};
 use futures_util::StreamExt;
-use http::StatusCode;
+use http::{Request, StatusCode};
 use tokio_util::io::ReaderStream;
 
 use super::client::PeerClient;
+use super::{IMAGE_FILE, path_of};
 
 /// Time limit for the head of the answer and for each chunk. After a timeout, the next member with the image is tried.
 const CHUNK_TIMEOUT: Duration = Duration::from_secs(20);
@@ -45,46 +45,37 @@ pub fn routes(store: ImageStore) -> Router {
             Err(_) => StatusCode::NOT_FOUND.into_response(),
         }
     }
-    Router::new().route(&format!("{}/{{fingerprint}}/{{part}}", super::IMAGES), get(part)).with_state(store)
+    Router::new().route(IMAGE_FILE, get(part)).with_state(store)
 }
 
-/// Fetches image files from other members.
-#[derive(Debug)]
-pub struct PeerFetch(pub Arc<PeerClient>);
-
 #[async_trait]
-impl Fetch for PeerFetch {
+impl Fetch for PeerClient {
     async fn fetch(&self, image: &Image, from: NodeId, store: &ImageStore) -> Result<(), String> {
         let mut import = store.begin_import().await.map_err(|e| basalt_runtime::chain(&e))?;
-        self.copy(image, from, "metadata", &mut import).await?;
+        copy(self, image, from, "metadata", &mut import).await?;
         if image.format == basalt_model::image::Format::Split {
             import.start_rootfs().await.map_err(|e| basalt_runtime::chain(&e))?;
-            self.copy(image, from, "rootfs", &mut import).await?;
+            copy(self, image, from, "rootfs", &mut import).await?;
         }
         import.finish(Some(&image.fingerprint)).await.map(|_| ()).map_err(|e| basalt_runtime::chain(&e))
     }
 }
 
-impl PeerFetch {
-    async fn copy(&self, image: &Image, from: NodeId, part: &str, import: &mut Import) -> Result<(), String> {
-        let path = format!("{}/{}/{part}", super::IMAGES, image.fingerprint);
-        let answer = tokio::time::timeout(CHUNK_TIMEOUT, self.0.get(from, &path)).await;
-        let answer = answer.map_err(|_| stalled(image, from))?.map_err(|e| basalt_runtime::chain(&e))?;
-        if answer.status() != StatusCode::OK {
-            return Err(format!(
-                "member {from} answered {} for {part} of image {}",
-                answer.status(),
-                image.fingerprint
-            ));
-        }
-        let mut chunks = Body::new(answer.into_body()).into_data_stream();
-        loop {
-            match tokio::time::timeout(CHUNK_TIMEOUT, chunks.next()).await {
-                Err(_) => return Err(stalled(image, from)),
-                Ok(None) => return Ok(()),
-                Ok(Some(Err(error))) => return Err(format!("member {from}: {error}")),
-                Ok(Some(Ok(bytes))) => import.write(&bytes).await.map_err(|e| basalt_runtime::chain(&e))?,
-            }
+async fn copy(peers: &PeerClient, image: &Image, from: NodeId, part: &str, import: &mut Import) -> Result<(), String> {
+    let path = path_of(IMAGE_FILE, &[&image.fingerprint, &part]);
+    let request = Request::get(path).body(Body::empty()).map_err(|e| e.to_string())?;
+    let answer = tokio::time::timeout(CHUNK_TIMEOUT, peers.send(from, request)).await;
+    let answer = answer.map_err(|_| stalled(image, from))?.map_err(|e| basalt_runtime::chain(&e))?;
+    if answer.status() != StatusCode::OK {
+        return Err(format!("member {from} answered {} for {part} of image {}", answer.status(), image.fingerprint));
+    }
+    let mut chunks = Body::new(answer.into_body()).into_data_stream();
+    loop {
+        match tokio::time::timeout(CHUNK_TIMEOUT, chunks.next()).await {
+            Err(_) => return Err(stalled(image, from)),
+            Ok(None) => return Ok(()),
+            Ok(Some(Err(error))) => return Err(format!("member {from}: {error}")),
+            Ok(Some(Ok(bytes))) => import.write(&bytes).await.map_err(|e| basalt_runtime::chain(&e))?,
         }
     }
 }

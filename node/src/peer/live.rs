@@ -1,6 +1,6 @@
 //! Live states of guests on other members: requested when a list needs them, answered from memory, cached briefly.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -8,9 +8,8 @@ use axum::extract::State;
 use axum::routing::get;
 use axum::{Json, Router};
 use basalt_agent::Samples;
-use basalt_model::{Cluster, ClusterState, InstanceId, NodeId};
+use basalt_model::{ClusterState, InstanceId, NodeId};
 use basalt_port::LiveState;
-use futures_util::future::join_all;
 use parking_lot::Mutex;
 
 use super::client::PeerClient;
@@ -37,42 +36,32 @@ type Reported = (Instant, BTreeMap<InstanceId, LiveState>);
 /// Last answers of the other members.
 #[derive(Debug)]
 pub struct PeerLiveStates {
-    cluster: Arc<dyn Cluster>,
     peers: Arc<PeerClient>,
     reported: Mutex<BTreeMap<NodeId, Reported>>,
 }
 
 impl PeerLiveStates {
     /// Creates an empty cache.
-    pub fn new(cluster: Arc<dyn Cluster>, peers: Arc<PeerClient>) -> Self {
-        PeerLiveStates { cluster, peers, reported: Mutex::default() }
+    pub fn new(peers: Arc<PeerClient>) -> Self {
+        PeerLiveStates { peers, reported: Mutex::default() }
     }
 
     /// Returns live states of all other members' guests. Members are queried in parallel, and only if their last answer
     /// is no longer fresh.
     pub async fn all(&self) -> BTreeMap<InstanceId, LiveState> {
-        let view = self.cluster.view();
-        let me = self.cluster.standing().me;
-        let ask = |node: &NodeId| {
+        let view = self.peers.cluster.view();
+        let is_stale = |node: NodeId| {
             let reported = self.reported.lock();
-            reported.get(node).is_none_or(|(at, _)| at.elapsed() > CACHE_LIFETIME)
+            reported.get(&node).is_none_or(|(at, _)| at.elapsed() > CACHE_LIFETIME)
         };
-        let members: BTreeSet<NodeId> = view.members.keys().copied().filter(|node| *node != me).collect();
-        join_all(members.iter().filter(|node| ask(node) && view.online(**node)).map(|node| self.ask(*node))).await;
+        let store = |node: NodeId, states: States| {
+            let states = states.into_iter().collect();
+            self.reported.lock().insert(node, (Instant::now(), states));
+        };
+        self.peers.ask_others(super::LIVE, DEADLINE, is_stale, store).await;
         let mut reported = self.reported.lock();
-        reported.retain(|node, _| members.contains(node));
+        reported.retain(|node, _| view.members.contains_key(node));
         from_current_owners(&view, &reported)
-    }
-
-    async fn ask(&self, node: NodeId) {
-        match self.peers.get_json::<States>(node, super::LIVE, DEADLINE).await {
-            Ok(states) => {
-                let states = states.into_iter().collect();
-                let mut reported = self.reported.lock();
-                reported.insert(node, (Instant::now(), states));
-            }
-            Err(error) => tracing::debug!(%node, %error, "cannot refresh the live states; using the last known ones"),
-        }
     }
 }
 

@@ -16,7 +16,6 @@ use basalt_pools::standby_copies::Moment;
 use basalt_runtime::clock::Clock;
 use basalt_runtime::{OnExit, Supervisor};
 use basalt_transfer::volume::standby::RoundRequest;
-use futures_util::future::join_all;
 use http::StatusCode;
 
 use super::client::PeerClient;
@@ -58,40 +57,28 @@ fn reported(view: &ClusterState, me: NodeId, pools: &Pools, clock: &Clock) -> Re
     pools.copies.ages(view, me, Moment::now(clock)).into_iter().map(|(id, age)| (id, age.as_secs())).collect()
 }
 
-#[async_trait]
-impl StandbyAges for PeerStandbys {
-    async fn copies(&self) -> BTreeMap<InstanceId, Vec<(NodeId, u64)>> {
-        PeerStandbys::copies(self).await
-    }
-}
-
 /// Looks for copies on all members that keep any.
 #[derive(Debug)]
 pub struct PeerStandbys {
-    pub cluster: Arc<dyn Cluster>,
     pub pools: Arc<Pools>,
     pub peers: Arc<PeerClient>,
     pub clock: Clock,
 }
 
-impl PeerStandbys {
-    /// Returns the age of the newest copy of each instance, in seconds. Members that do not respond are skipped.
-    pub async fn ages(&self) -> BTreeMap<InstanceId, u64> {
-        let newest = |copies: Vec<(NodeId, u64)>| copies.into_iter().map(|(_, age)| age).min();
-        self.copies().await.into_iter().filter_map(|(id, copies)| Some((id, newest(copies)?))).collect()
-    }
-
-    /// Returns the members that have a copy of each instance, with its age in seconds.
-    pub(crate) async fn copies(&self) -> BTreeMap<InstanceId, Vec<(NodeId, u64)>> {
-        let view = self.cluster.view();
-        let me = self.cluster.standing().me;
+#[async_trait]
+impl StandbyAges for PeerStandbys {
+    async fn copies(&self) -> BTreeMap<InstanceId, Vec<(NodeId, u64)>> {
+        let view = self.peers.cluster.view();
+        let me = self.peers.cluster.standing().me;
         let keepers: BTreeSet<NodeId> = view.standbys.values().flatten().copied().collect();
-        let others = keepers.into_iter().filter(|node| *node != me && view.online(*node));
-        let asked = others
-            .map(|node| async move { (node, self.peers.get_json::<Reported>(node, super::STANDBYS, DEADLINE).await) });
-        let reported = join_all(asked).await.into_iter().filter_map(|(node, reported)| Some((node, reported.ok()?)));
+        let mut answers = BTreeMap::new();
+        let store = |node: NodeId, ages: Reported| {
+            answers.insert(node, ages);
+        };
+        self.peers.ask_others(super::STANDBYS, DEADLINE, |node| keepers.contains(&node), store).await;
+        let own = reported(&view, me, &self.pools, &self.clock);
         let mut copies: BTreeMap<_, Vec<_>> = BTreeMap::new();
-        for (node, reported) in reported.chain([(me, self::reported(&view, me, &self.pools, &self.clock))]) {
+        for (node, reported) in answers.into_iter().chain([(me, own)]) {
             for (id, age) in reported {
                 copies.entry(id).or_default().push((node, age));
             }

@@ -10,10 +10,9 @@ use axum::extract::State;
 use axum::response::Response;
 use axum::routing::get;
 use basalt_model::NodeId;
-use basalt_runtime::{OnExit, Supervisor};
+use basalt_runtime::Supervisor;
 use basalt_transfer::{Connection, Link, Sessions};
 use http::Request;
-use hyper_util::rt::TokioIo;
 
 use super::client::PeerClient;
 use super::upgrade;
@@ -30,16 +29,8 @@ struct Service {
 /// Serves this member's volumes.
 pub fn routes(sessions: Arc<Sessions>, supervisor: Supervisor) -> Router {
     async fn open(State(service): State<Service>, request: Request<Body>) -> Response {
-        let (answer, upgrade) = upgrade::accept(request, PROTOCOL);
-        let Some(upgrade) = upgrade else { return answer };
         let Service { sessions, supervisor } = service;
-        supervisor.spawn("volume connection", OnExit::Log, async move {
-            match upgrade.await {
-                Ok(connection) => sessions.accept(Box::new(TokioIo::new(connection))),
-                Err(error) => tracing::debug!(%error, "a volume receiver disconnected"),
-            }
-        });
-        answer
+        upgrade::accept(request, PROTOCOL, &supervisor, move |connection| sessions.accept(Box::new(connection)))
     }
     Router::new().route(super::STREAMS, get(open)).with_state(Service { sessions, supervisor })
 }

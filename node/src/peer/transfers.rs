@@ -8,7 +8,7 @@ use async_trait::async_trait;
 use axum::extract::State;
 use axum::routing::get;
 use axum::{Json, Router};
-use basalt_model::{Cluster, NodeId, VolumeId};
+use basalt_model::{NodeId, VolumeId};
 use basalt_pools::Pools;
 use basalt_port::transfer::{Rounds, Transfer, Transfers};
 
@@ -44,7 +44,7 @@ pub fn routes(pools: Arc<Pools>) -> Router {
 
 /// Asks a member for the rounds in which it copies a volume, or has just copied it. `None` if it does not answer.
 pub(super) async fn rounds(peers: &PeerClient, node: NodeId, volume: VolumeId) -> Option<Rounds> {
-    let reported = peers.get_json::<RoundCounts>(node, super::ROUNDS, ROUNDS_DEADLINE).await.ok()?;
+    let reported = peers.ask::<RoundCounts>(node, super::ROUNDS, ROUNDS_DEADLINE).await.ok()?;
     let counted = reported.into_iter().find(|(reported, _)| *reported == volume);
     let (count, last) = counted.map(|(_, counted)| counted).unwrap_or_default();
     Some(Rounds { count, last: Duration::from_millis(last) })
@@ -53,7 +53,6 @@ pub(super) async fn rounds(peers: &PeerClient, node: NodeId, volume: VolumeId) -
 /// Looks for transfers on all members.
 #[derive(Debug)]
 pub struct PeerTransfers {
-    pub cluster: Arc<dyn Cluster>,
     pub pools: Arc<Pools>,
     pub peers: Arc<PeerClient>,
 }
@@ -61,16 +60,16 @@ pub struct PeerTransfers {
 #[async_trait]
 impl Transfers for PeerTransfers {
     async fn to(&self, node: NodeId, volume: VolumeId) -> Option<Transfer> {
-        if node == self.cluster.standing().me {
+        if node == self.peers.cluster.standing().me {
             return self.pools.transfers.all().remove(&volume);
         }
-        let reported = self.peers.get_json::<Reported>(node, super::TRANSFERS, DEADLINE).await.ok()?;
+        let reported = self.peers.ask::<Reported>(node, super::TRANSFERS, DEADLINE).await.ok()?;
         let (_, (done, total, took)) = reported.into_iter().find(|(reported, _)| *reported == volume)?;
         Some(Transfer { done, total, took: Duration::from_millis(took) })
     }
 
     async fn rounds(&self, node: NodeId, volume: VolumeId) -> Option<Rounds> {
-        if node == self.cluster.standing().me {
+        if node == self.peers.cluster.standing().me {
             self.pools.transfers.rounds().remove(&volume)
         } else {
             rounds(&self.peers, node, volume).await

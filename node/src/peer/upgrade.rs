@@ -5,7 +5,7 @@ use std::io;
 use axum::body::Body;
 use axum::response::{IntoResponse, Response};
 use basalt_model::NodeId;
-use basalt_runtime::chain;
+use basalt_runtime::{OnExit, Supervisor, chain};
 use http::header::{CONNECTION, UPGRADE};
 use http::{Request, StatusCode};
 use hyper::upgrade::{OnUpgrade, Upgraded};
@@ -13,16 +13,25 @@ use hyper_util::rt::TokioIo;
 
 use super::client::PeerClient;
 
-/// Accepts a request for a connection that speaks `protocol`. Returns the response, and the pending upgrade.
-pub(super) fn accept(mut request: Request<Body>, protocol: &'static str) -> (Response, Option<OnUpgrade>) {
+/// Answers a request for a connection that speaks `protocol`, and passes the connection to `serve` once it is upgraded.
+pub(super) fn accept(
+    mut request: Request<Body>,
+    protocol: &'static str,
+    supervisor: &Supervisor,
+    serve: impl FnOnce(TokioIo<Upgraded>) + Send + 'static,
+) -> Response {
     let asked = request.headers().get(UPGRADE).is_some_and(|value| value.as_bytes() == protocol.as_bytes());
-    match request.extensions_mut().remove::<OnUpgrade>() {
-        Some(upgrade) if asked => {
-            let headers = [(CONNECTION, "Upgrade"), (UPGRADE, protocol)];
-            ((StatusCode::SWITCHING_PROTOCOLS, headers).into_response(), Some(upgrade))
+    let upgrade = match request.extensions_mut().remove::<OnUpgrade>() {
+        Some(upgrade) if asked => upgrade,
+        Some(_) | None => return (StatusCode::BAD_REQUEST, "a connection upgrade is required").into_response(),
+    };
+    supervisor.spawn("connection upgrade", OnExit::Log, async move {
+        match upgrade.await {
+            Ok(connection) => serve(TokioIo::new(connection)),
+            Err(error) => tracing::debug!(protocol, %error, "a member disconnected before the upgrade"),
         }
-        Some(_) | None => ((StatusCode::BAD_REQUEST, "a connection upgrade is required").into_response(), None),
-    }
+    });
+    (StatusCode::SWITCHING_PROTOCOLS, [(CONNECTION, "Upgrade"), (UPGRADE, protocol)]).into_response()
 }
 
 /// Opens an upgraded connection to another member.

@@ -15,18 +15,15 @@ use basalt_migration::source::vm;
 use basalt_migration::vm_transport::{Line, OutgoingId, VmTransport};
 use basalt_model::{Epoch, InstanceId, NodeId};
 use basalt_port::transfer::Rounds;
-use basalt_runtime::{OnExit, Supervisor, chain};
+use basalt_runtime::{Supervisor, chain};
 use basalt_step::StepError;
 use http::{Request, StatusCode};
-use hyper_util::rt::TokioIo;
 
 use super::client::PeerClient;
-use super::{transfers, upgrade};
+use super::{VM_DESCRIPTION, VM_HARDWARE, VM_LINE, path_of, transfers, upgrade};
 
 /// Name of the protocol that follows the upgrade.
 const PROTOCOL: &str = "basalt-machine";
-/// Last path segment of the route for a VM's hardware.
-const HARDWARE: &str = "hardware";
 /// Longest description or refusal, in bytes.
 const MAX_RESPONSE_SIZE: usize = 1 << 20;
 
@@ -70,68 +67,49 @@ pub fn routes(agent: AgentSource, supervisor: Supervisor) -> Router {
         let Some(agent) = (service.agent)() else {
             return StatusCode::SERVICE_UNAVAILABLE.into_response();
         };
-        let (answer, upgrade) = upgrade::accept(request, PROTOCOL);
-        let Some(upgrade) = upgrade else { return answer };
-        service.supervisor.spawn("VM connection", OnExit::Log, async move {
-            match upgrade.await {
-                Ok(connection) => {
-                    let migration_id = OutgoingId { id, target_epoch: Epoch(epoch) };
-                    vm::accept_connection(agent, migration_id, line, Box::new(TokioIo::new(connection)));
-                }
-                Err(error) => tracing::debug!(%error, "the migration target disconnected"),
-            }
-        });
-        answer
+        let migration_id = OutgoingId { id, target_epoch: Epoch(epoch) };
+        upgrade::accept(request, PROTOCOL, &service.supervisor, move |connection| {
+            vm::accept_connection(agent, migration_id, line, Box::new(connection));
+        })
     }
     Router::new()
-        .route(&format!("{}/{{id}}/{{epoch}}", super::VMS), get(describe))
-        .route(&format!("{}/{{id}}/{{epoch}}/{HARDWARE}", super::VMS), get(hardware))
-        .route(&format!("{}/{{id}}/{{epoch}}/{{line}}", super::VMS), get(connect))
+        .route(VM_DESCRIPTION, get(describe))
+        .route(VM_HARDWARE, get(hardware))
+        .route(VM_LINE, get(connect))
         .with_state(Service { agent, supervisor })
 }
 
-/// Fetches VMs from other members.
-#[derive(Debug)]
-pub struct PeerVms(pub Arc<PeerClient>);
-
-fn path(OutgoingId { id, target_epoch }: OutgoingId) -> String {
-    format!("{}/{id}/{}", super::VMS, target_epoch.0)
-}
-
-impl PeerVms {
-    /// Asks a member for a text. `None` if it has none.
-    async fn get_text(&self, owner: NodeId, path: &str) -> Result<Option<String>, StepError> {
-        let answer = self.0.get(owner, path).await.map_err(|error| StepError::PeerGone(chain(&error)))?;
-        let status = answer.status();
-        let text = axum::body::to_bytes(Body::new(answer.into_body()), MAX_RESPONSE_SIZE).await;
-        let text = text.map_err(|error| StepError::PeerGone(chain(&error)))?;
-        let text = String::from_utf8_lossy(&text).into_owned();
-        match status {
-            StatusCode::OK => Ok(Some(text)),
-            StatusCode::NO_CONTENT => Ok(None),
-            StatusCode::CONFLICT => Err(StepError::Refused(text)),
-            _ => Err(StepError::PeerGone(format!("member {owner} answered {status}: {text}"))),
-        }
+/// Asks a member for a text. `None` if it has none.
+async fn get_text(peers: &PeerClient, owner: NodeId, path: &str) -> Result<Option<String>, StepError> {
+    let answer = peers.get(owner, path, MAX_RESPONSE_SIZE).await.map_err(|error| StepError::PeerGone(chain(&error)))?;
+    let text = String::from_utf8_lossy(answer.body()).into_owned();
+    match answer.status() {
+        StatusCode::OK => Ok(Some(text)),
+        StatusCode::NO_CONTENT => Ok(None),
+        StatusCode::CONFLICT => Err(StepError::Refused(text)),
+        status => Err(StepError::PeerGone(format!("member {owner} answered {status}: {text}"))),
     }
 }
 
 #[async_trait]
-impl VmTransport for PeerVms {
+impl VmTransport for PeerClient {
     async fn hardware(&self, owner: NodeId, migration_id: OutgoingId) -> Result<Option<String>, StepError> {
-        self.get_text(owner, &format!("{}/{HARDWARE}", path(migration_id))).await
+        let path = path_of(VM_HARDWARE, &[&migration_id.id, &migration_id.target_epoch.0]);
+        get_text(self, owner, &path).await
     }
 
     async fn describe(&self, owner: NodeId, migration_id: OutgoingId) -> Result<String, StepError> {
-        let described = self.get_text(owner, &path(migration_id)).await?;
+        let path = path_of(VM_DESCRIPTION, &[&migration_id.id, &migration_id.target_epoch.0]);
+        let described = get_text(self, owner, &path).await?;
         described.ok_or_else(|| StepError::PeerGone(format!("member {owner} did not return the VM's description")))
     }
 
     async fn rounds(&self, owner: NodeId, id: InstanceId) -> Option<Rounds> {
-        transfers::rounds(&self.0, owner, id.into()).await
+        transfers::rounds(self, owner, id.into()).await
     }
 
     async fn open(&self, owner: NodeId, migration_id: OutgoingId, line: Line) -> io::Result<Box<dyn ByteStream>> {
-        let path = format!("{}/{}", path(migration_id), line.name());
-        Ok(Box::new(upgrade::open(&self.0, owner, &path, PROTOCOL).await?))
+        let path = path_of(VM_LINE, &[&migration_id.id, &migration_id.target_epoch.0, &line.name()]);
+        Ok(Box::new(upgrade::open(self, owner, &path, PROTOCOL).await?))
     }
 }

@@ -4,7 +4,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
-use axum::body::Body;
 use axum::extract::{Path, State};
 use axum::response::{IntoResponse, Response};
 use axum::routing::get;
@@ -19,6 +18,7 @@ use http::StatusCode;
 
 use super::client::PeerClient;
 use super::streams::PeerLink;
+use super::{STANDBY_STATES, VOLUME_USAGE, path_of};
 
 /// Timeout for measuring a volume: its owner may have to scan every file.
 pub(super) const MEASURE_TIMEOUT: Duration = Duration::from_secs(60);
@@ -35,7 +35,7 @@ pub fn routes(volume_sender: Arc<VolumeSender>) -> Router {
             Err(why) => (StatusCode::CONFLICT, why.to_string()).into_response(),
         }
     }
-    Router::new().route(&format!("{}/{{id}}/usage", super::VOLUMES), get(usage)).with_state(volume_sender)
+    Router::new().route(VOLUME_USAGE, get(usage)).with_state(volume_sender)
 }
 
 /// Fetches volumes from other members.
@@ -45,21 +45,19 @@ pub struct PeerVolumes(pub Arc<PeerClient>);
 #[async_trait]
 impl VolumeTransport for PeerVolumes {
     async fn usage(&self, owner: NodeId, id: VolumeId) -> Option<u64> {
-        self.0.get_json(owner, &format!("{}/{id}/usage", super::VOLUMES), MEASURE_TIMEOUT).await.ok()
+        let path = path_of(VOLUME_USAGE, &[&id]);
+        self.0.ask(owner, &path, MEASURE_TIMEOUT).await.ok()
     }
 
     async fn capture(&self, owner: NodeId, request: &RoundRequest) -> Result<(), StepError> {
-        let exchange = async {
-            let answer = self.0.post(owner, super::STANDBY_STATES, request).await.map_err(|error| chain(&error))?;
-            if answer.status() == StatusCode::OK {
-                return Ok(());
-            }
-            let text = axum::body::to_bytes(Body::new(answer.into_body()), MAX_REFUSAL_SIZE).await.unwrap_or_default();
-            Err(String::from_utf8_lossy(&text).into_owned())
+        let exchange = self.0.post(owner, STANDBY_STATES, request, MAX_REFUSAL_SIZE);
+        let why = match tokio::time::timeout(CAPTURE_TIMEOUT, exchange).await {
+            Ok(Ok(answer)) if answer.status() == StatusCode::OK => return Ok(()),
+            Ok(Ok(refusal)) => String::from_utf8_lossy(refusal.body()).into_owned(),
+            Ok(Err(error)) => chain(&error),
+            Err(_) => "it timed out".to_owned(),
         };
-        let taken =
-            tokio::time::timeout(CAPTURE_TIMEOUT, exchange).await.unwrap_or_else(|_| Err("it timed out".to_owned()));
-        taken.map_err(|why| StepError::PeerGone(format!("its member took no snapshots: {why}")))
+        Err(StepError::PeerGone(format!("its member took no snapshots: {why}")))
     }
 
     fn link(&self, owner: NodeId) -> Box<dyn Link> {

@@ -5,7 +5,6 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use axum::body::Body;
 use axum::extract::State;
 use axum::routing::post;
 use axum::{Json, Router};
@@ -13,7 +12,7 @@ use basalt_model::member::Member;
 use basalt_model::pool::PoolKind;
 use basalt_model::{NodeId, PoolName, StateView, keys};
 use basalt_port::PortError;
-use basalt_runtime::{OnExit, Supervisor, chain};
+use basalt_runtime::{OnExit, Supervisor};
 use basalt_types::envelope::Envelope;
 use basalt_types::recover::{Findings, Pool, Post};
 use bytes::Bytes;
@@ -24,7 +23,7 @@ use tokio::sync::oneshot;
 use super::execute::execute;
 use super::plan::{Plan, plan};
 use super::search::{Find, Finds, NewPool, Search};
-use crate::peer::client::PeerClient;
+use crate::peer::client::{PeerClient, parse};
 
 /// Route of the cluster port.
 const SEARCH: &str = "/internal/recover";
@@ -198,23 +197,14 @@ impl Recovery {
         if member.id == self.search.cluster.standing().me {
             return Ok(self.search.run(named).await);
         }
-        let unavailable = |why: &str| Err(PortError::Unavailable(why.to_owned()));
-        let found = if view.online(member.id) {
-            tokio::time::timeout(TIMEOUT, self.ask_other(member.id, named)).await
-        } else {
-            Ok(unavailable("it is offline"))
-        };
-        found.unwrap_or_else(|_| unavailable("it took too long"))
-    }
-
-    async fn ask_other(&self, node: NodeId, named: &[NewPool]) -> Result<Finds, PortError> {
-        let answer = self.peers.post(node, SEARCH, &named).await?;
-        let status = answer.status();
-        let body = axum::body::to_bytes(Body::new(answer.into_body()), MAX_RESPONSE_SIZE).await;
-        let body = body.map_err(|error| PortError::Unavailable(chain(&error)))?;
-        match status {
-            StatusCode::OK => serde_json::from_slice(&body).map_err(|error| PortError::Internal(error.to_string())),
-            _ => Err(PortError::Unavailable(format!("it answered {status}"))),
+        if !view.online(member.id) {
+            return Err(PortError::Unavailable("it is offline".into()));
+        }
+        let answer = tokio::time::timeout(TIMEOUT, self.peers.post(member.id, SEARCH, &named, MAX_RESPONSE_SIZE)).await;
+        let answer = answer.map_err(|_| PortError::Unavailable("it took too long".into()))??;
+        match answer.status() {
+            StatusCode::OK => parse(&answer),
+            status => Err(PortError::Unavailable(format!("it answered {status}"))),
         }
     }
 

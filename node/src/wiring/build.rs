@@ -47,8 +47,6 @@ use crate::diagnose::{Diagnostics, OvnConnections};
 use crate::level_guard;
 use crate::peer::client::PeerClient;
 use crate::peer::estimates::Estimates;
-use crate::peer::history::PeerHistory;
-use crate::peer::images::PeerFetch;
 use crate::peer::live::PeerLiveStates;
 use crate::peer::standbys::PeerStandbys;
 use crate::peer::traffic::PeerTraffic;
@@ -97,8 +95,8 @@ pub(super) async fn build(config: &Config, shutdown: &Shutdown) -> anyhow::Resul
     let heartbeats = Arc::new(Heartbeats::default());
     let space = Arc::new(PoolSpace::default());
 
-    let others = Arc::new(PeerLiveStates::new(cluster.clone(), peers.clone()));
-    let standbys = standbys(&cluster, &pools, &peers, &clock);
+    let others = Arc::new(PeerLiveStates::new(peers.clone()));
+    let standbys = PeerStandbys { pools: pools.clone(), peers: peers.clone(), clock: clock.clone() };
     let telemetry = telemetry(config, others, standbys, &networks, &samples, &heartbeats, &space);
     let (membership, identity) = membership(config, &raft, &peers, &clock, facts, &abilities);
     let remotes = Arc::new(NodeRemotes::new(cluster.clone(), image_cache.clone(), config.image_ca_file.clone()));
@@ -121,12 +119,13 @@ pub(super) async fn build(config: &Config, shutdown: &Shutdown) -> anyhow::Resul
         doctor: Arc::new(NodeDoctor::new(&config.state_dir, &networks, &backup_targets)),
         membership,
         https: remotes.clone(),
+        peers: peers.clone(),
         version: env!("BASALT_VERSION").into(),
         listen: config.listen,
         cluster_listen: config.cluster_listen,
         state_dir: config.state_dir.clone(),
     };
-    let api = Api::new(tasks.clone(), ports, peers.clone(), registry.clone());
+    let api = Api::new(tasks.clone(), ports, registry.clone());
     start_api_tasks(&api, &peers);
     let services = member::Services {
         recovery: recovery(&cluster, &pools, &engine.drivers, &peers, &supervisor),
@@ -168,12 +167,8 @@ fn start_api_tasks(api: &Api, peers: &Arc<PeerClient>) {
     let spawner = &api.tasks.spawner;
     let trials = basalt_service::backup_target::verify_schedule::run(api.service());
     spawner.spawn("trial restores", level_guard::after_rise(api.tasks.cluster.clone(), trials));
-    let recorder = Recorder::new(api.service(), api.history(), Box::new(PeerHistory(peers.clone())));
+    let recorder = Recorder::new(api.service(), api.history(), peers.clone());
     spawner.spawn("usage history", level_guard::after_rise(api.tasks.cluster.clone(), recorder.run()));
-}
-
-fn standbys(cluster: &Arc<dyn Cluster>, pools: &Arc<Pools>, peers: &Arc<PeerClient>, clock: &Clock) -> PeerStandbys {
-    PeerStandbys { cluster: cluster.clone(), pools: pools.clone(), peers: peers.clone(), clock: clock.clone() }
 }
 
 /// Builds the source of measurements, from what the agent and the heartbeats keep current.
@@ -189,7 +184,7 @@ fn telemetry(
     Arc::new(NodeTelemetry {
         samples: samples.clone(),
         others,
-        traffic: PeerTraffic::new(standbys.cluster.clone(), standbys.peers.clone()),
+        traffic: PeerTraffic::new(standbys.peers.clone()),
         standbys,
         networks: networks.clone(),
         heartbeats: heartbeats.clone(),
@@ -247,7 +242,7 @@ fn networking(
 
 fn image_cache(config: &Config, peers: &Arc<PeerClient>) -> Arc<ImageCache> {
     let store = ImageStore::new(config.state_dir.join("images"));
-    Arc::new(ImageCache::new(store, Arc::new(PeerFetch(peers.clone()))))
+    Arc::new(ImageCache::new(store, peers.clone()))
 }
 
 fn volumes(
@@ -317,7 +312,7 @@ fn tasks(
     shutdown: &Shutdown,
 ) -> Arc<TaskContext> {
     let images = NodeImages { cluster: cluster.clone(), image_cache: image_cache.clone(), pools: pools.clone() };
-    let transfers = PeerTransfers { cluster: cluster.clone(), pools: pools.clone(), peers: peers.clone() };
+    let transfers = PeerTransfers { pools: pools.clone(), peers: peers.clone() };
     TaskContext::new(cluster.clone(), Arc::new(images), remotes.clone(), Arc::new(transfers), shutdown.token())
 }
 

@@ -56,7 +56,6 @@ use crate::level_guard::{self, LeasesFirst};
 use crate::peer::client::PeerClient;
 use crate::peer::heartbeat;
 use crate::peer::standbys::PeerStandbys;
-use crate::peer::vms::PeerVms;
 use crate::peer::volumes::PeerVolumes;
 use crate::recover::keep::Records;
 use crate::recover::serve::Recovery;
@@ -170,7 +169,7 @@ fn agent(services: &Services, me: NodeId) -> anyhow::Result<Arc<Agent>> {
         images: services.image_cache.clone(),
         volume_sender: services.volume_sender.clone(),
         transport: Arc::new(PeerVolumes(services.peers.clone())),
-        vms: Arc::new(PeerVms(services.peers.clone())),
+        vms: services.peers.clone(),
         incoming_volumes: services.incoming_volumes.clone(),
         samples: services.samples.clone(),
         leases: services.leases.clone(),
@@ -195,8 +194,7 @@ fn keep_leases(services: &Services, agent: &Arc<Agent>) -> anyhow::Result<()> {
     let beating =
         heartbeat::run(cluster.clone(), peers.clone(), space.clone(), heartbeats.clone(), leases.clone(), shutdown);
     supervisor.spawn("heartbeat", OnExit::Fatal, beating);
-    let standbys =
-        PeerStandbys { cluster: cluster.clone(), pools: pools.clone(), peers: peers.clone(), clock: clock.clone() };
+    let standbys = PeerStandbys { pools: pools.clone(), peers: peers.clone(), clock: clock.clone() };
     let failover = Failover {
         cluster: cluster.clone(),
         leases: leases.clone(),

@@ -89,6 +89,11 @@ impl ClusterState {
         self.members.get(&node).is_some_and(|m| m.health == Health::Online)
     }
 
+    /// Returns the members other than `me` that are online, in the order of their ids.
+    pub fn online_members_except(&self, me: NodeId) -> Vec<NodeId> {
+        self.members.keys().copied().filter(|node| *node != me && self.online(*node)).collect()
+    }
+
     /// Returns the instance's configuration, merged over that of its profiles.
     pub fn expanded_config(&self, project: &ProjectName, spec: &Spec) -> Config {
         let mut config = Config::new();

@@ -6,12 +6,13 @@ use std::net::IpAddr;
 use basalt_model::device::Nic;
 use basalt_model::instance::Instance;
 use basalt_model::network::{Network, NetworkKind, eui64};
-use basalt_model::{Mac, NodeId, keys};
+use basalt_model::{Mac, keys};
 use basalt_types::network::Lease;
 use ipnet::IpNet;
 
 use super::logical;
 use crate::call::Call;
+use crate::members;
 use crate::outcome::{self, Shown};
 use crate::render;
 
@@ -49,11 +50,10 @@ pub(super) async fn dynamic_of_all(call: &Call, network: &Network) -> Vec<Lease>
         let own = addresses_of_guests(call);
         leases.retain(|lease| own.contains(&lease.hwaddr));
     }
-    if !call.who.from_member {
-        let me = call.me();
-        let others = call.view.members.keys().copied().filter(|id| *id != me && call.view.online(*id));
-        let asked = others.map(|node| of_member(call, network.name.as_str(), node));
-        leases.extend(futures_util::future::join_all(asked).await.into_iter().flatten());
+    if let Ok(project) = call.project() {
+        let path = format!("/1.0/networks/{}/leases?project={project}", network.name);
+        let answers = call.ask_other_members(|_| Some(path.clone()), members::metadata::<Vec<Lease>>).await;
+        leases.extend(answers.into_iter().flatten());
     }
     leases
 }
@@ -69,14 +69,6 @@ async fn dynamic(call: &Call, network: &basalt_model::NetworkName) -> Vec<Lease>
         location: location.clone(),
     };
     given.into_iter().map(lease).collect()
-}
-
-async fn of_member(call: &Call, name: &str, node: NodeId) -> Vec<Lease> {
-    let asked = async { call.members.leases(&call.who, node, &call.project()?, name).await };
-    asked.await.unwrap_or_else(|error| {
-        tracing::warn!(%node, %error, "cannot list the leases of a member");
-        Vec::new()
-    })
 }
 
 /// Returns the MAC addresses of the guests that the caller may see.

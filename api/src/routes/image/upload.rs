@@ -239,7 +239,7 @@ async fn forward_to_owner(call: &HttpCall, node: NodeId, post: &Post) -> Reply {
     }
     request.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static("application/json"));
     request.headers_mut().insert(CONTENT_LENGTH, length);
-    call.api.forwarder.send(&call.who, node, request).await
+    call.api.forward(&call.who, node, request).await
 }
 
 #[cfg(test)]

@@ -1,6 +1,7 @@
 //! Live state of guests; starts, stops and freezes them.
 
 use basalt_service::instance::state::{bulk, put};
+use basalt_service::protection::standby_age;
 use basalt_service::render;
 use basalt_types::instance::{BulkState, StatePut};
 use basalt_types::state::State;
@@ -50,6 +51,6 @@ async fn get(call: HttpCall, name: String) -> Reply {
         telemetry.live().await.remove(&instance.id)
     };
     let state = render::state(render::status(&call.view, &instance), live.as_ref());
-    let standby_age = telemetry.standby_ages().await.remove(&instance.id);
+    let standby_age = standby_age(&telemetry.standby_copies().await, instance.id);
     reply::sync(State { standby_age, standby_warnings: call.view.standby_warnings(&instance), ..state })
 }

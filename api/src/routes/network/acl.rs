@@ -1,7 +1,5 @@
 //! Access control lists.
 
-use basalt_model::NodeId;
-use basalt_model::acl::Acl;
 use basalt_service::network::acl::{create, delete, find, get, list, patch, path, put, rename};
 use basalt_types::acl as wire;
 use basalt_types::network::Rename;
@@ -71,24 +69,14 @@ pub(crate) fn routes() -> Vec<Route> {
 async fn log(call: HttpCall, name: String) -> Reply {
     let acl = find(&call, &name)?;
     let mut entries = call.ports.telemetry.acl_log(acl.number).await?;
-    if !call.who.from_member {
-        let me = call.me();
-        let others = call.view.members.keys().copied().filter(|id| *id != me && call.view.online(*id));
-        let asked = others.map(|node| log_of_member(&call, &acl, node));
-        entries.extend(futures_util::future::join_all(asked).await.into_iter().flatten());
-        entries.sort_by(|a, b| a.time.cmp(&b.time));
-    }
+    let url = format!("{}/log{}", path(&acl.id()), acl.project.suffix());
+    entries.extend(call.ask_other_members(|_| Some(url.clone()), parse_log).await.into_iter().flatten());
+    entries.sort_by(|a, b| a.time.cmp(&b.time));
     let line = |entry: &wire::LogEntry| serde_json::to_string(entry).map(|text| text + "\n");
     let text: Result<String, _> = entries.iter().map(line).collect();
     Ok(reply::raw("application/octet-stream", text.map_err(|e| Error::Internal(e.to_string()))?))
 }
 
-async fn log_of_member(call: &HttpCall, acl: &Acl, node: NodeId) -> Vec<wire::LogEntry> {
-    match call.api.forwarder.ask(&call.who, node, &format!("{}/log{}", path(&acl.id()), acl.project.suffix())).await {
-        Ok(bytes) => bytes.split(|b| *b == b'\n').filter_map(|line| serde_json::from_slice(line).ok()).collect(),
-        Err(error) => {
-            tracing::warn!(%node, %error, acl = %acl.name, "cannot read the ACL log of a member");
-            Vec::new()
-        }
-    }
+fn parse_log(log: &[u8]) -> Result<Vec<wire::LogEntry>, Error> {
+    Ok(log.split(|byte| *byte == b'\n').filter_map(|line| serde_json::from_slice(line).ok()).collect())
 }

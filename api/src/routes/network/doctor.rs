@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use basalt_model::NodeId;
 use basalt_model::network::{Network, NetworkKind};
+use basalt_service::members::metadata;
 use basalt_types::diagnosis::{Diagnosis, Host};
 
 use crate::call::HttpCall;
@@ -62,7 +63,7 @@ async fn of_member(call: &HttpCall, network: &Network, node: NodeId) -> Host {
 
 async fn ask(call: &HttpCall, network: &Network, node: NodeId) -> Result<Host, Error> {
     let path = format!("/1.0/networks/{}/doctor{}", network.name, network.project.suffix());
-    let (_, bytes) = call.api.forwarder.get(&call.who, node, &path).await?;
-    let host = crate::forward::metadata::<Diagnosis>(&bytes)?.hosts.into_values().next();
+    let (_, bytes) = call.get_from_member(node, &path).await?;
+    let host = metadata::<Diagnosis>(&bytes)?.hosts.into_values().next();
     host.ok_or_else(|| Error::Internal("the member did not report on its switch".into()))
 }

@@ -34,7 +34,7 @@ pub trait PreviousOwners: Send + Sync + std::fmt::Debug {
 pub struct Recorder {
     service: Arc<Service>,
     store: Arc<Store>,
-    others: Box<dyn PreviousOwners>,
+    others: Arc<dyn PreviousOwners>,
     host: Option<(Instant, Counters)>,
     /// Instances whose history was fetched, each with its epoch at that time.
     fetched: BTreeMap<InstanceId, Epoch>,
@@ -43,7 +43,7 @@ pub struct Recorder {
 }
 
 impl Recorder {
-    pub fn new(service: Arc<Service>, store: Arc<Store>, others: Box<dyn PreviousOwners>) -> Self {
+    pub fn new(service: Arc<Service>, store: Arc<Store>, others: Arc<dyn PreviousOwners>) -> Self {
         Recorder { service, store, others, host: None, fetched: BTreeMap::new(), departed: BTreeMap::new() }
     }
 

@@ -5,7 +5,6 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
-use axum::body::Body;
 use basalt_controller::health::{Heartbeats, Port};
 use basalt_model::level::{FEATURE_LEVEL, LEVEL_10};
 use basalt_model::member::Member;
@@ -15,7 +14,7 @@ use futures_util::future::join_all;
 use http::StatusCode;
 use tokio::time::{MissedTickBehavior, interval, timeout};
 
-use crate::peer::client::PeerClient;
+use crate::peer::client::{PeerClient, parse};
 
 /// Interval between calls, and time limit for an answer.
 const PERIOD: Duration = Duration::from_secs(2);
@@ -68,19 +67,14 @@ pub(crate) async fn cluster_port_answers(node: NodeId, peers: &PeerClient) -> bo
 
 /// Returns the feature level of the program that a member runs, or `None` if its cluster port does not answer.
 async fn feature_level_of(node: NodeId, peers: &PeerClient) -> Option<u32> {
-    let exchange = async {
-        let answer = peers.get(node, crate::peer::HEARTBEAT).await;
-        let answer =
-            answer.inspect_err(|error| tracing::debug!(%node, %error, "the cluster port does not answer")).ok()?;
-        // Up to level 10, this route only takes heartbeats.
-        if answer.status() == StatusCode::METHOD_NOT_ALLOWED {
-            return Some(LEVEL_10);
-        }
-        let body = axum::body::to_bytes(Body::new(answer.into_body()), super::MAX_RESPONSE_SIZE).await.ok()?;
-        // A member that has just joined does not know the caller yet, and refuses. Its level was checked at admission.
-        Some(serde_json::from_slice(&body).unwrap_or(FEATURE_LEVEL))
-    };
-    timeout(PERIOD, exchange).await.ok()?
+    let answer = timeout(PERIOD, peers.get(node, crate::peer::HEARTBEAT, super::MAX_RESPONSE_SIZE)).await.ok()?;
+    let answer = answer.inspect_err(|error| tracing::debug!(%node, %error, "the cluster port does not answer")).ok()?;
+    // Up to level 10, this route only takes heartbeats.
+    if answer.status() == StatusCode::METHOD_NOT_ALLOWED {
+        return Some(LEVEL_10);
+    }
+    // A member that has just joined does not know the caller yet, and refuses. Its level was checked at admission.
+    Some(parse(&answer).unwrap_or(FEATURE_LEVEL))
 }
 
 async fn api_answers(member: &Member, view: &StateView) -> bool {

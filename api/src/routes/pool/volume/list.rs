@@ -3,16 +3,15 @@
 use std::collections::BTreeSet;
 
 use basalt_model::instance::{self, Instance};
-use basalt_model::member::Member;
 use basalt_model::pool::Pool;
 use basalt_model::volume::CustomVolume;
 use basalt_model::{Fingerprint, NodeId, ProjectName, Timestamp, VolumeName};
 use basalt_port::clock;
 use basalt_service::filter::Filter;
+use basalt_service::members::metadata;
 use basalt_service::volume::{Kind, Place, find, notes, tag};
 use basalt_service::{etag, render};
 use basalt_types::volume as wire;
-use futures_util::future::join_all;
 
 use crate::call::HttpCall;
 use crate::error::Error;
@@ -199,11 +198,17 @@ fn of_instances(call: &HttpCall, pool: &Pool, scope: &Scope, kind: Option<Kind>)
 async fn of_images(call: &HttpCall, pool: &Pool, scope: &Scope) -> Vec<wire::Volume> {
     let me = call.me();
     let mut all = if scope.has(Some(me)) { images_here(call, pool, scope).await } else { Vec::new() };
-    let is_asked = |member: &&Member| {
-        member.id != me && scope.has(Some(member.id)) && call.view.online(member.id) && !call.who.from_member
+    let projects = if call.flag("all-projects") {
+        "all-projects=true".to_owned()
+    } else {
+        format!("project={}", call.query("project").unwrap_or_default())
     };
-    let others: Vec<&Member> = call.view.members.values().filter(is_asked).collect();
-    let answers = join_all(others.into_iter().map(|member| images_on(call, pool, member))).await;
+    let path = |node: NodeId| {
+        let target = &call.view.members.get(&node)?.name;
+        let path = format!("/1.0/storage-pools/{}/volumes/image?recursion=1&target={target}&{projects}", pool.name);
+        scope.has(Some(node)).then_some(path)
+    };
+    let answers = call.ask_other_members(path, metadata::<Vec<wire::Volume>>).await;
     all.extend(answers.into_iter().flatten());
     all
 }
@@ -224,19 +229,4 @@ async fn images_here(call: &HttpCall, pool: &Pool, scope: &Scope) -> Vec<wire::V
         })
     };
     call.ports.volumes.images(&pool.name).await.into_iter().filter_map(convert).collect()
-}
-
-/// Returns the images on another member; none if it does not answer.
-async fn images_on(call: &HttpCall, pool: &Pool, member: &Member) -> Vec<wire::Volume> {
-    let projects = if call.flag("all-projects") {
-        "all-projects=true".to_owned()
-    } else {
-        format!("project={}", call.query("project").unwrap_or_default())
-    };
-    let path = format!("/1.0/storage-pools/{}/volumes/image?recursion=1&target={}&{projects}", pool.name, member.name);
-    let answered = call.api.forwarder.ask(&call.who, member.id, &path).await;
-    answered.and_then(|bytes| crate::forward::metadata(&bytes)).unwrap_or_else(|error| {
-        tracing::debug!(member = %member.name, %error, "a member did not report its unpacked images");
-        Vec::new()
-    })
 }
