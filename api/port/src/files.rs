@@ -14,9 +14,9 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use async_trait::async_trait;
+pub use basalt_driver::ByteStream;
 use basalt_model::{InstanceId, PoolName, SnapshotId, VolumeId};
 use bytes::Bytes;
-use tokio::io::{AsyncRead, AsyncWrite};
 
 use crate::error::PortError;
 
@@ -192,11 +192,6 @@ pub trait Files: Send + Sync {
         false
     }
 }
-
-/// Bidirectional byte stream.
-pub trait ByteStream: AsyncRead + AsyncWrite + Send + Unpin {}
-
-impl<S: AsyncRead + AsyncWrite + Send + Unpin> ByteStream for S {}
 
 /// Connections to the SFTP servers inside guests; see `basalt_sftp::client::ServedFiles`.
 #[async_trait]

@@ -19,6 +19,7 @@ pub mod https;
 pub mod image;
 pub mod migration;
 pub mod parts;
+pub mod peers;
 pub mod rates;
 pub mod remote;
 pub mod secret;
@@ -28,7 +29,6 @@ pub mod volumes;
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
-use std::os::fd::OwnedFd;
 use std::path::PathBuf;
 
 use async_trait::async_trait;
@@ -38,27 +38,8 @@ use basalt_model::network::Network;
 use basalt_model::{Fingerprint, InstanceId, Mac, MemberName, NetworkKey, NetworkName, NodeId, Timestamp, Version};
 use basalt_types::acl::LogEntry;
 
+pub use basalt_driver::{ExecRequest, GuestIo};
 pub use error::PortError;
-
-/// Program to run in a guest.
-#[derive(Debug, Clone, Default)]
-pub struct ExecRequest {
-    pub command: Vec<String>,
-    pub environment: BTreeMap<String, String>,
-    /// Working directory. The default is the home directory for root and `/` for other users.
-    pub cwd: Option<String>,
-    pub uid: u32,
-    pub gid: u32,
-    /// Columns and rows of the terminal; `None` for pipes.
-    pub terminal: Option<(u16, u16)>,
-}
-
-/// Basalt's ends of a guest process's streams.
-#[derive(Debug)]
-pub enum GuestIo {
-    Terminal(OwnedFd),
-    Pipes { stdin: OwnedFd, stdout: OwnedFd, stderr: OwnedFd },
-}
 
 /// Process in a guest; dropping it kills the process.
 #[async_trait]
@@ -248,8 +229,6 @@ pub trait Telemetry: Send + Sync {
     async fn measure(&self, id: InstanceId) -> Option<LiveState>;
     /// Returns the members that have a standby copy of each instance, each with its age in seconds, as far as reported.
     async fn standby_copies(&self) -> BTreeMap<InstanceId, Vec<(NodeId, u64)>>;
-    /// Returns the age in seconds of each instance's newest standby copy, as far as members report it.
-    async fn standby_ages(&self) -> BTreeMap<InstanceId, u64>;
     /// Returns what guests have sent this month in the whole cluster, as far as members report it.
     async fn traffic(&self) -> Traffic;
     /// Returns free and total bytes of this member's share of each pool.

@@ -79,7 +79,7 @@ impl FileServers for Agents {
         let files = self.drivers.of(instance).and_then(|driver| driver.files());
         let files =
             files.ok_or_else(|| PortError::Invalid("this kind of instance does not support file access".into()))?;
-        Ok(Box::new(self.paused.enter(id, || files.sftp(id)).await.map_err(guests::error)?))
+        self.paused.enter(id, || files.sftp(id)).await.map_err(guests::error)
     }
 }
 
