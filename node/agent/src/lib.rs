@@ -428,7 +428,7 @@ mod tests {
             PoolCommand::Status { name: pool.name.clone(), node: NodeId(1), status: PoolStatus::Ready { total: 7 } };
         assert!(!changed(applied(&before, &[Command::Pool(status)])), "a report needs no new pass");
         let [network, _, acl] = created;
-        // A pool with the same definition loses its status, which `Pools::replaced` notices.
+        // A pool with the same definition loses its status, which `Pools::has_replaced_pool` notices.
         let new = [network, Command::Pool(PoolCommand::Add(other)), acl];
         for (gone, new) in removed.into_iter().zip(new) {
             assert!(changed(applied(&before, &[gone.clone(), new.clone()])), "{new:?}");

@@ -49,7 +49,7 @@ fn use_of(view: &ClusterState, id: VolumeId) -> Use {
 
 impl VolumeSender {
     /// Takes a snapshot of a locked volume, if its files would change while they are read. Without one, the caller has to
-    /// give up when a guest is [started](Self::disturbed).
+    /// give up when a guest is [started](Self::until_inconsistent).
     pub async fn take_moment(
         &self,
         store: &Store,
