@@ -56,7 +56,8 @@ fn the_overview_has_one_true_finding_for_each_cause() {
 #[test]
 fn the_manual_is_served_and_each_link_to_it_works() {
     require!(facility::testbed().or_else(facility::browser));
-    web::run("manual", &Testbed::cluster(&Options::fake(1)).unwrap(), &[]).unwrap();
+    let bed = Testbed::cluster(&Options { host_link: true, ..Options::fake(1) }).unwrap();
+    web::run("manual", &bed, &[]).unwrap();
 }
 
 /// The console adds up the space of each `disk` once.
